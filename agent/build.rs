@@ -6,11 +6,11 @@ use std::process::Command;
 fn main() {
     println!("cargo::rerun-if-env-changed=REGENT_COMMIT");
     let given = std::env::var("REGENT_COMMIT").ok().filter(|commit| !commit.is_empty());
-    let commit: String = given.or_else(checked_out).as_deref().unwrap_or("unknown").chars().take(8).collect();
+    let commit: String = given.or_else(head_commit).as_deref().unwrap_or("unknown").chars().take(8).collect();
     println!("cargo::rustc-env=BUILD_COMMIT={commit}");
 }
 
-fn checked_out() -> Option<String> {
+fn head_commit() -> Option<String> {
     // A source archive may have been unpacked inside another repository.
     git(&["ls-files", "--error-unmatch", "Cargo.toml"])?;
     let branch = git(&["symbolic-ref", "HEAD"]);

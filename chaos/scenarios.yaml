@@ -214,7 +214,7 @@ rows:
     run: chaos/test.sh --test live_keys a_removed_member -- --nocapture
   - name: peers/stranger
     seconds: 60
-    run: chaos/test.sh --test live_keys who_merely_answers -- --nocapture
+    run: chaos/test.sh --test live_keys foreign_server -- --nocapture
   - name: peers/large-requests
     engines: [postgres]
     seconds: 60

@@ -9,11 +9,11 @@ fn main() -> io::Result<()> {
     // Cargo would rebuild every time if it watched a missing directory, so `bundle` is in the repository.
     println!("cargo::rerun-if-changed=bundle");
     let bundle = variable("CARGO_MANIFEST_DIR")?.join("bundle/dist");
-    let files = if bundle.exists() { table(&bundle)? } else { String::new() };
+    let files = if bundle.exists() { file_table(&bundle)? } else { String::new() };
     fs::write(variable("OUT_DIR")?.join("files.rs"), format!("&[{files}]"))
 }
 
-fn table(bundle: &Path) -> io::Result<String> {
+fn file_table(bundle: &Path) -> io::Result<String> {
     let mut files = fs::read_dir(bundle)?.collect::<io::Result<Vec<_>>>()?;
     files.sort_by_key(fs::DirEntry::file_name);
     Ok(files.iter().map(|file| format!("({:?}, include_bytes!({:?})),", file.file_name(), file.path())).collect())

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_typed_cause_gives_its_code_through_any_context() {
+    fn typed_cause_determines_the_reason_code_despite_added_context() {
         let cause = ArchiveError::Away { store: "s3://shop".to_owned(), why: "timeout\n".to_owned() };
         let error = anyhow::Error::from(cause).context("cannot list");
         assert_eq!(tagged(&error, Reason::RestoreFailed), "cannot list: s3://shop: timeout [RepositoryUnreachable]");

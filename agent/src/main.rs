@@ -32,7 +32,7 @@ struct Cli {
     command: Command,
 }
 
-// Deferred: what the arguments of all commands take would stay with a supervisor for its whole life.
+// Subcommands are built lazily. Otherwise a supervisor would keep the memory for all their arguments until it exits.
 #[derive(Subcommand)]
 #[command(defer = true)]
 enum Command {
@@ -143,7 +143,7 @@ enum Command {
         #[arg(long)]
         make: Option<PathBuf>,
         #[command(flatten)]
-        handover: install::Handover,
+        handover: install::OwnershipArgs,
         /// Copy to this file or directory.
         target: PathBuf,
     },
@@ -283,15 +283,15 @@ fn main() -> ExitCode {
     let result = match command {
         Command::Agent(args) if args.kubernetes && !args.kept => {
             logs::start(args.log_format);
-            match pod::keep("--kept") {
+            match pod::supervise_agent("--kept") {
                 Ok(code) => return code,
                 Err(error) => Err(error),
             }
         }
-        Command::Agent(args) => agent(&args, &Children::default()),
+        Command::Agent(args) => run_agent(&args, &Children::default()),
         Command::Reload(args) => reload::run(&args),
-        Command::Run(args) => run_both(&args),
-        Command::Supervise(args) => match temporary::bind(args.bound_to) {
+        Command::Run(args) => run_with_supervisor(&args),
+        Command::Supervise(args) => match temporary::bind_to_parent(args.bound_to) {
             Ok(()) => return run_supervisor(args),
             Err(error) => Err(error),
         },
@@ -303,7 +303,7 @@ fn main() -> ExitCode {
         Command::Join(args) => regent_setup::join::run(&args),
         Command::JoinService(args) => regent_setup::join_service::run(&args),
         Command::Archive(args) => archiver::run(&args),
-        Command::Certs(args) => certs(&args),
+        Command::Certs(args) => create_certs(&args),
         Command::Check { config } => check(&config),
         Command::Backup(args) => backup::run(&args),
         Command::Dump(args) => dump::run(&args),
@@ -327,20 +327,20 @@ fn main() -> ExitCode {
         Command::Manpages { directory } => clap_mangen::generate_to(Cli::command(), directory).map_err(anyhow::Error::from),
         Command::Restart => pod::restart(),
         Command::Install { volume, make, handover, target } => volume
-            .map_or(Ok(()), |volume| existing_data::refuse(&volume))
-            .and_then(|()| make.map_or(Ok(()), |path| install::make_folder(&path, handover)))
+            .map_or(Ok(()), |volume| existing_data::check_absent(&volume))
+            .and_then(|()| make.map_or(Ok(()), |path| install::create_agent_dir(&path, handover)))
             .and_then(|()| install::install(&target))
-            .map(|place| println!("installed {}", place.display())),
+            .map(|binary| println!("installed {}", binary.display())),
         Command::Carry { program, target } => {
-            old_binaries::carry(&program, &target).map(|version| println!("PostgreSQL {version} is in {}", target.display()))
+            old_binaries::export(&program, &target).map(|version| println!("PostgreSQL {version} is in {}", target.display()))
         }
         Command::Folder { share: true, path, .. } => {
-            ownership::clear(&path);
+            ownership::remove_foreign(&path);
             ownership::share(&path).map_err(anyhow::Error::from)
         }
         Command::Folder { share: false, or_group, early, path } => ownership::take(&path, "database", or_group).and_then(|()| {
-            ownership::clear(&path);
-            if early { Ok(()) } else { ownership::close(&path).map_err(anyhow::Error::from) }
+            ownership::remove_foreign(&path);
+            if early { Ok(()) } else { ownership::make_private(&path).map_err(anyhow::Error::from) }
         }),
     };
     match result {
@@ -352,13 +352,13 @@ fn main() -> ExitCode {
     }
 }
 
-fn agent(args: &AgentArgs, children: &Children) -> anyhow::Result<()> {
-    // In a pod the settings are found later: that may take a while, and is logged.
-    let config = if args.kubernetes { None } else { Some(settings(args)?) };
+fn run_agent(args: &AgentArgs, children: &Children) -> anyhow::Result<()> {
+    // In a pod the configuration is loaded later, because that may be slow and needs logging.
+    let config = if args.kubernetes { None } else { Some(load_config(args)?) };
     let logs = logs::start(args.log_format);
     regent_consensus::tls::install_provider();
-    // Decisions, SQL and RPC are all short: one thread, and an idle agent wakes no other. What clients send is not: it has
-    // threads of its own, and never stands before a renewal.
+    // Decisions, SQL and RPC are short, so they share one thread, and an idle agent wakes no other. Client traffic has its own
+    // threads, so that it never delays a lease renewal.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let traffic = tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name("router").enable_all().build()?;
     runtime.block_on(async {
@@ -373,19 +373,19 @@ fn agent(args: &AgentArgs, children: &Children) -> anyhow::Result<()> {
     })
 }
 
-/// The settings file, read, and where it is.
-fn settings(args: &AgentArgs) -> anyhow::Result<(config::Config, &std::path::Path)> {
+/// Returns the configuration and its path.
+fn load_config(args: &AgentArgs) -> anyhow::Result<(config::Config, &std::path::Path)> {
     let Some(path) = &args.config else { anyhow::bail!("specify the configuration file with --config") };
     Ok((config::Config::load(path)?, path))
 }
 
-/// The supervisor as a child process of its own: it must survive the agent, and the agent must not be its thread.
-fn run_both(args: &AgentArgs) -> anyhow::Result<()> {
+/// Runs the agent, with the supervisor as a child process. They cannot share a process: the supervisor must survive the agent.
+fn run_with_supervisor(args: &AgentArgs) -> anyhow::Result<()> {
     anyhow::ensure!(
         !args.kubernetes,
         Reason::InvalidRequest.tag("--kubernetes is for `regent agent`: in a pod, the supervisor and the agent run separately")
     );
-    let (config, path) = settings(args)?;
+    let (config, path) = load_config(args)?;
     let mut children = Children::inherited();
     if let (None, Some(supervisor), Some(database)) = (children.supervisor, &config.supervisor, &config.database) {
         anyhow::ensure!(
@@ -407,7 +407,7 @@ fn run_both(args: &AgentArgs) -> anyhow::Result<()> {
     if config.backup.is_some() && config.database.is_some() || config.is_backup_host() {
         children.start_archiver(path);
     }
-    let result = agent(args, &children);
+    let result = run_agent(args, &children);
     children.stop()?;
     result
 }
@@ -415,14 +415,14 @@ fn run_both(args: &AgentArgs) -> anyhow::Result<()> {
 fn run_supervisor(args: SuperviseArgs) -> ExitCode {
     // The parent of a temporary server reports the supervisor's last line, and adds its own code.
     let is_temporary = args.bound_to.is_some();
-    let code = regent_supervisor::run(supervise(args));
+    let code = regent_supervisor::run(supervisor_options(args));
     if code != ExitCode::SUCCESS && !is_temporary {
         eprintln!("regent: {}", Reason::SupervisorFailed.tag("the supervisor failed"));
     }
     code
 }
 
-fn supervise(args: SuperviseArgs) -> Options {
+fn supervisor_options(args: SuperviseArgs) -> Options {
     Options {
         socket: args.socket,
         data_dir: args.data_dir,
@@ -435,7 +435,7 @@ fn supervise(args: SuperviseArgs) -> Options {
     }
 }
 
-fn certs(args: &CertsArgs) -> anyhow::Result<()> {
+fn create_certs(args: &CertsArgs) -> anyhow::Result<()> {
     regent_consensus::certs::create(&args.dir, &args.cluster, &args.members)?;
     for file in regent_consensus::certs::add_hosts(&args.dir, &args.members)? {
         println!("reissued {} with the new address: copy it to its member", file.display());
@@ -449,12 +449,12 @@ fn check_agent(config: &config::Config) -> anyhow::Result<()> {
     setup::check(config)?;
     setup::check_optional_files(config)?;
     for (name, value) in config.database.iter().flat_map(|database| &database.server_settings) {
-        regent_core::server_settings::check_run(config.engine, name, value)?;
+        regent_core::server_settings::check_init_sql(config.engine, name, value)?;
     }
     if let Some(rules) = config.database.as_ref().and_then(|database| database.rules_source().ok().flatten()) {
         rules
             .read()
-            .map_err(|why| anyhow::anyhow!(Reason::ClientRulesInvalid.tag(format!("client authentication rules: {why}"))))?;
+            .map_err(|error| anyhow::anyhow!(Reason::ClientRulesInvalid.tag(format!("client authentication rules: {error}"))))?;
     }
     Ok(())
 }
@@ -464,33 +464,33 @@ fn check(path: &std::path::Path) -> anyhow::Result<()> {
     check_agent(&config)?;
     // A plain witness uses only the schedule, and need not have the repository's keys.
     if let Some(backup) = config.backup.as_ref().filter(|_| config.database.is_some()) {
-        regent_archive::Store::open(&backup.settings())?;
+        regent_archive::Repository::open(&backup.settings())?;
     }
     println!("{}: good; member {} of {} ({})", path.display(), config.member.name, config.cluster, config.engine);
     if let Some(advice) = config.move_in.as_ref().and_then(config::MoveIn::advice) {
         println!("{advice}");
     }
-    let open = |database: &&config::Database| database.root_password_file.is_some() && database.root_host == "%";
-    if config.engine != regent_core::EngineKind::Postgres && config.database.as_ref().filter(open).is_some() {
+    let has_remote_root = |database: &&config::Database| database.root_password_file.is_some() && database.root_host == "%";
+    if config.engine != regent_core::EngineKind::Postgres && config.database.as_ref().filter(has_remote_root).is_some() {
         println!("`root` may log in from any host, as in the official images: `root_host: localhost` restricts it to this host");
     }
     for warning in regent_node::address_rules::warnings(&config)? {
         println!("warning: {warning}");
     }
-    let overruled = adopt::overruled(&config);
-    if !overruled.is_empty() {
-        println!("Regent overrides these parameters of the adopted server: {}", overruled.join(", "));
+    let overridden = adopt::overridden_settings(&config);
+    if !overridden.is_empty() {
+        println!("Regent overrides these parameters of the adopted server: {}", overridden.join(", "));
     }
-    if let Some(said) = ignored_files::settings(&config) {
-        println!("{said}");
+    if let Some(warning) = ignored_files::warning(&config) {
+        println!("{warning}");
     }
     Ok(())
 }
 
 fn parse_member(text: &str) -> Result<(u64, String), String> {
-    let wrong = || format!("'{text}' is not ID=NAME, for example 1=m1");
-    let (id, name) = text.split_once('=').ok_or_else(wrong)?;
-    Ok((id.parse().map_err(|_| wrong())?, name.to_owned()))
+    let invalid = || format!("'{text}' is not ID=NAME, for example 1=m1");
+    let (id, name) = text.split_once('=').ok_or_else(invalid)?;
+    Ok((id.parse().map_err(|_| invalid())?, name.to_owned()))
 }
 
 #[cfg(test)]
@@ -498,7 +498,7 @@ mod tests {
     use clap::CommandFactory as _;
 
     #[test]
-    fn no_comment_on_its_arguments_takes_the_place_of_a_commands_help() {
+    fn argument_struct_docs_do_not_override_subcommand_help() {
         let (listed, mut built) = (super::Cli::command(), super::Cli::command());
         built.build();
         for (listed, built) in listed.get_subcommands().zip(built.get_subcommands()) {

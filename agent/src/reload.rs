@@ -30,13 +30,13 @@ use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
 const SOCKET: &str = "reload.sock";
-/// The two requests, and the answer unless it is an error message.
+/// The two request bytes, and the reply on success. Any other reply is an error message.
 const CHECK: u8 = b'c';
 const RELOAD: u8 = b'r';
 const ACCEPTED: &str = "ok";
 /// Below systemd's default limit of 90 s.
-const LIMIT: Duration = Duration::from_secs(80);
-const POLL: Duration = Duration::from_millis(100);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(80);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -60,15 +60,15 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let config = Config::load(&args.config)?;
     if let Some(running) = &args.running_as {
-        return check_successor(&config, running, &args.running_on);
+        return check_new_config(&config, running, &args.running_on);
     }
     regent_consensus::tls::install_provider();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let done = runtime.block_on(async { timeout(LIMIT, reload(args, &config)).await });
+    let result = runtime.block_on(async { timeout(RELOAD_TIMEOUT, reload(args, &config)).await });
     println!(
         "{}: {}",
         config.member.name,
-        done.context("the agent is not ready in time: read its log, and run `regentctl list`")??
+        result.context("the agent is not ready in time: read its log, and run `regentctl list`")??
     );
     Ok(())
 }
@@ -95,21 +95,21 @@ async fn reload(args: &Args, config: &Config) -> anyhow::Result<&'static str> {
         }
     };
     agent.write_u8(if args.dry_run { CHECK } else { RELOAD }).await?;
-    let mut answer = String::new();
-    // The `exec` closes the connection, so all later answers of the API come from the new agent.
-    agent.read_to_string(&mut answer).await?;
-    ensure!(answer == ACCEPTED, "the agent was not reloaded: {}", answer.trim_start_matches(ACCEPTED));
+    let mut reply = String::new();
+    // The `exec` closes the connection, so all later API replies come from the new agent.
+    agent.read_to_string(&mut reply).await?;
+    ensure!(reply == ACCEPTED, "the agent was not reloaded: {}", reply.trim_start_matches(ACCEPTED));
     if args.dry_run {
         return Ok("the agent can be reloaded");
     }
     while !api.cluster().await.is_ok_and(|now| is_ready(&before, &now, name)) {
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok("the new agent is ready")
 }
 
 async fn connect(config: &Config) -> std::io::Result<UnixStream> {
-    // Root runs this in a directory of the agent's user. Its pinned path is short, too.
+    // Root must pin the path, because the agent's user owns the directory. The pinned path also fits a socket address.
     if fs::is_root() {
         return UnixStream::connect(&fs::pin(config.directory.join(SOCKET))?).await;
     }
@@ -126,7 +126,7 @@ fn runs_replaced_binary(pid: i32) -> bool {
     std::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|path| !path.exists())
 }
 
-/// Whether the new agent has come as far as the old one was.
+/// Whether the new agent has regained the Raft leader, supervisor and role that the old agent had.
 fn is_ready(before: &ClusterView, now: &ClusterView, name: &str) -> bool {
     let (old, Some(new)) = (before.named(name), now.named(name)) else { return before.members.is_empty() };
     let has_leader = before.leader.is_none() || (now.leader.is_some() && new.age_ms.is_some());
@@ -136,9 +136,9 @@ fn is_ready(before: &ClusterView, now: &ClusterView, name: &str) -> bool {
     has_leader && has_supervisor && (has_role || !had_role)
 }
 
-/// What cannot change under a running server. Agents of different versions compare this text.
+/// The settings that cannot change while the server runs. Agents of different versions compare this text.
 fn identity(config: &Config) -> String {
-    let id = config.written_id().map(|id| format!(", ID {}", id.0)).unwrap_or_default();
+    let id = config.configured_id().map(|id| format!(", ID {}", id.0)).unwrap_or_default();
     let server = config.database.as_ref().map(|database| {
         format!(
             ", ports {:?}, directories {} and {}",
@@ -156,7 +156,7 @@ fn ports(config: &Config) -> impl Iterator<Item = u16> {
     [config.listen.peer, config.listen.api, config.listen.read_write].into_iter().chain(config.listen.read_only)
 }
 
-fn check_successor(config: &Config, running: &str, bound: &[u16]) -> anyhow::Result<()> {
+fn check_new_config(config: &Config, running: &str, bound_ports: &[u16]) -> anyhow::Result<()> {
     let (wanted, host) = (identity(config), config.listen.host);
     ensure!(
         wanted == running,
@@ -164,7 +164,7 @@ fn check_successor(config: &Config, running: &str, bound: &[u16]) -> anyhow::Res
     );
     crate::check_agent(config)?;
     for port in ports(config) {
-        TcpListener::bind((host, if bound.contains(&port) { 0 } else { port }))
+        TcpListener::bind((host, if bound_ports.contains(&port) { 0 } else { port }))
             .with_context(|| Reason::ConfigInvalid.tag(format!("cannot listen on {host}:{port}")))?;
     }
     Ok(())

@@ -11,23 +11,21 @@ use std::time::{Duration, Instant};
 use regent_testkit::assert_in_time;
 use tempfile::TempDir;
 
-/// A refusal takes no longer, however slow the machine.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Allows changes.
+/// Long enough for a command to exit on any slow machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// An API token that allows changes.
 const TOKEN: &str = "0123456789abcdef0123";
 
-/// A member's files: settings, passwords, certificates, and a data directory with somebody's data in it.
+/// A member's files: configuration, passwords, certificates, and a data directory with existing data.
 struct Member {
     dir: TempDir,
-    settings: String,
-    /// Held until an agent may have them.
+    config: String,
+    /// Keeps the configured ports reserved.
     ports: Vec<TcpListener>,
 }
 
-// === impl Member ===
-
 impl Member {
-    /// m1 of three members of `shop`; nothing is wrong with it.
+    /// A valid configuration for m1, one of three members of `shop`.
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("directory");
         let base = dir.path();
@@ -38,10 +36,10 @@ impl Member {
         for name in ["admin", "replication"] {
             fs::write(base.join(name), "a password\n").expect("password");
         }
-        certs(&base.join("tls"), "shop");
+        create_certs(&base.join("tls"), "shop");
         let ports: Vec<TcpListener> = (0..5).map(|_| listen()).collect();
-        let at = |index: usize| ports[index].local_addr().expect("bound").port();
-        let settings = format!(
+        let port = |index: usize| ports[index].local_addr().expect("bound").port();
+        let config = format!(
             "cluster: shop\n\
              engine: mysql\n\
              member: {{ id: 1, name: m1 }}\n\
@@ -56,13 +54,13 @@ impl Member {
              supervisor: {{ socket: {base}/run/supervisor.sock }}\n\
              tls: {{ ca: {base}/tls/ca.pem, cert: {base}/tls/m1.pem, key: {base}/tls/m1.key }}\n",
             base = base.display(),
-            peer = at(0),
-            api = at(1),
-            router = at(2),
-            database = at(3),
-            admin = at(4),
+            peer = port(0),
+            api = port(1),
+            router = port(2),
+            database = port(3),
+            admin = port(4),
         );
-        Self { dir, settings, ports }
+        Self { dir, config, ports }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -70,26 +68,26 @@ impl Member {
     }
 
     fn replace(&mut self, from: &str, to: &str) {
-        assert!(self.settings.contains(from), "{from}");
-        self.settings = self.settings.replace(from, to);
+        assert!(self.config.contains(from), "{from}");
+        self.config = self.config.replace(from, to);
     }
 
-    /// Says where it listens; port 0 is any free one.
-    fn listen(&mut self, ports: &str) {
-        let line = self.settings.lines().find(|line| line.starts_with("listen:")).expect("a line").to_owned();
+    /// Sets the listen ports. Port 0 picks a free one.
+    fn set_ports(&mut self, ports: &str) {
+        let line = self.config.lines().find(|line| line.starts_with("listen:")).expect("a line").to_owned();
         self.replace(&line, &format!("listen: {{ host: 127.0.0.1, {ports} }}"));
     }
 
-    /// Runs `regent <command> --config` until it ends.
+    /// Runs `regent <command> --config` until it exits.
     fn run(&self, command: &str) -> Output {
         let file = self.path("regent.yaml");
-        fs::write(&file, &self.settings).expect("settings");
-        let mut program = Command::new(env!("CARGO_BIN_EXE_regent"));
-        program.args([command, "--config"]).arg(&file).env("RUST_LOG", "off").stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = program.spawn().expect("regent starts");
-        let begun = Instant::now();
+        fs::write(&file, &self.config).expect("settings");
+        let mut regent = Command::new(env!("CARGO_BIN_EXE_regent"));
+        regent.args([command, "--config"]).arg(&file).env("RUST_LOG", "off").stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = regent.spawn().expect("regent starts");
+        let started = Instant::now();
         while child.try_wait().expect("look at regent").is_none() {
-            if begun.elapsed() > PATIENCE {
+            if started.elapsed() > TIMEOUT {
                 let _ = child.kill();
                 regent_testkit::timed_out(format!("regent {command} did not refuse: {:?}", child.wait_with_output()));
             }
@@ -98,28 +96,28 @@ impl Member {
         child.wait_with_output().expect("its output")
     }
 
-    /// The one line that `regent <command>` refuses with; the data directory is as before.
-    fn refusal(&self, command: &str) -> String {
-        let before = tree(&self.path("data"));
+    /// Asserts that `regent <command>` fails without touching the data directory. Returns its stderr.
+    fn run_failing(&self, command: &str) -> String {
+        let before = read_tree(&self.path("data"));
         let output = self.run(command);
-        let said = String::from_utf8_lossy(&output.stderr).trim_end().to_owned();
-        assert_eq!(output.status.code(), Some(1), "{said}");
-        assert_eq!(tree(&self.path("data")), before, "the data was touched: {said}");
-        said
+        let stderr = String::from_utf8_lossy(&output.stderr).trim_end().to_owned();
+        assert_eq!(output.status.code(), Some(1), "{stderr}");
+        assert_eq!(read_tree(&self.path("data")), before, "the data was touched: {stderr}");
+        stderr
     }
 
-    /// Both ways to run into it say the same, in one line.
+    /// Asserts that `check` and `agent` both fail with one message that contains all of `expected`.
     #[track_caller]
-    fn refused(&self, words: &[&str]) {
+    fn assert_refused(&self, expected: &[&str]) {
         for command in ["check", "agent"] {
-            let said = self.refusal(command);
-            // Below it may be the place in the file.
-            let mut lines = said.lines();
+            let stderr = self.run_failing(command);
+            // Later lines may show the location in the file.
+            let mut lines = stderr.lines();
             let message = lines.next().unwrap_or_default();
-            for word in words {
-                assert!(message.contains(word), "{command}: '{word}' is missing in: {said}");
+            for word in expected {
+                assert!(message.contains(word), "{command}: '{word}' is missing in: {stderr}");
             }
-            assert!(!lines.any(|line| line.contains("regent:")), "{command}: more than one message: {said}");
+            assert!(!lines.any(|line| line.contains("regent:")), "{command}: more than one message: {stderr}");
         }
         assert!(!self.path("agent/raft.redb").exists(), "nothing was begun");
     }
@@ -129,106 +127,106 @@ fn listen() -> TcpListener {
     TcpListener::bind("127.0.0.1:0").expect("a free port")
 }
 
-fn certs(dir: &Path, cluster: &str) {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_regent"));
-    let made = program.arg("certs").arg("--dir").arg(dir).args(["--cluster", cluster, "--member", "1=m1"]).output();
-    let made = made.expect("regent certs");
-    assert!(made.status.success(), "{made:?}");
+fn create_certs(dir: &Path, cluster: &str) {
+    let mut regent = Command::new(env!("CARGO_BIN_EXE_regent"));
+    let output = regent.arg("certs").arg("--dir").arg(dir).args(["--cluster", cluster, "--member", "1=m1"]).output();
+    let output = output.expect("regent certs");
+    assert!(output.status.success(), "{output:?}");
 }
 
-/// Every file with what is in it.
-fn tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut found = BTreeMap::new();
+/// The contents of every file under `dir`.
+fn read_tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut files = BTreeMap::new();
     for entry in fs::read_dir(dir).expect("a directory").flatten() {
         let path = entry.path();
         if path.is_dir() {
-            found.insert(path.clone(), Vec::new());
-            found.extend(tree(&path));
+            files.insert(path.clone(), Vec::new());
+            files.extend(read_tree(&path));
         } else {
-            found.insert(path.clone(), fs::read(&path).expect("a file"));
+            files.insert(path.clone(), fs::read(&path).expect("a file"));
         }
     }
-    found
+    files
 }
 
 #[test]
-fn sound_settings_pass_the_check() {
+fn check_accepts_valid_config() {
     let output = Member::new().run("check");
     assert!(output.status.success(), "{output:?}");
 }
 
 #[test]
-fn the_check_names_a_superuser_who_may_come_from_everywhere() {
+fn check_warns_if_superuser_may_connect_from_any_host() {
     let mut member = Member::new();
-    let said = |member: &Member| String::from_utf8_lossy(&member.run("check").stdout).into_owned();
-    assert!(!said(&member).contains("root_host"));
+    let stdout = |member: &Member| String::from_utf8_lossy(&member.run("check").stdout).into_owned();
+    assert!(!stdout(&member).contains("root_host"));
     let file = format!("root_password_file: {}, ", member.path("admin").display());
     member.replace("admin_password_file:", &format!("{file}admin_password_file:"));
-    assert!(said(&member).contains("root_host: localhost"));
+    assert!(stdout(&member).contains("root_host: localhost"));
     member.replace("admin_password_file:", "root_host: localhost, admin_password_file:");
-    assert!(!said(&member).contains("root_host"));
+    assert!(!stdout(&member).contains("root_host"));
 }
 
 #[test]
-fn an_unknown_key_is_named() {
+fn unknown_key_is_reported() {
     let mut member = Member::new();
-    member.settings.push_str("clutser: shop\n");
-    member.refused(&["regent.yaml", "clutser"]);
+    member.config.push_str("clutser: shop\n");
+    member.assert_refused(&["regent.yaml", "clutser"]);
 }
 
 #[test]
-fn an_impossible_time_out_is_told_with_the_inequality() {
+fn invalid_timeout_is_reported_with_the_violated_constraint() {
     let mut member = Member::new();
-    member.settings.push_str("settings: { lease_ms: 1000, stop_budget_ms: 900 }\n");
-    member.refused(&["regent.yaml", "stop", "must be less than lease 1000", "raise lease_ms"]);
+    member.config.push_str("settings: { lease_ms: 1000, stop_budget_ms: 900 }\n");
+    member.assert_refused(&["regent.yaml", "stop", "must be less than lease 1000", "raise lease_ms"]);
 }
 
 #[test]
-fn a_member_id_that_is_there_twice_is_named() {
+fn duplicate_member_id_is_reported() {
     let mut member = Member::new();
     member.replace("id: 2", "id: 3");
-    member.refused(&["regent.yaml", "id 3 is listed twice", "every member needs its own"]);
+    member.assert_refused(&["regent.yaml", "id 3 is listed twice", "every member needs its own"]);
 }
 
 #[test]
-fn a_wrong_ca_is_told_with_both_files() {
+fn wrong_ca_is_reported_with_both_files() {
     let mut member = Member::new();
-    certs(&member.path("other"), "shop");
+    create_certs(&member.path("other"), "shop");
     member.replace("tls/ca.pem", "other/ca.pem");
-    member.refused(&["tls/m1.pem", "is not signed by the CA in", "other/ca.pem", "of the same cluster"]);
+    member.assert_refused(&["tls/m1.pem", "is not signed by the CA in", "other/ca.pem", "of the same cluster"]);
 }
 
 #[test]
-fn certificates_of_another_cluster_are_named() {
+fn certificates_of_another_cluster_are_refused() {
     let mut member = Member::new();
-    certs(&member.path("other"), "bakery");
+    create_certs(&member.path("other"), "bakery");
     member.replace("/tls/", "/other/");
-    member.listen("peer: 0, api: 0, read_write: 0");
-    let said = member.refusal("agent");
-    assert!(said.contains("bakery") && said.contains("shop"), "{said}");
+    member.set_ports("peer: 0, api: 0, read_write: 0");
+    let stderr = member.run_failing("agent");
+    assert!(stderr.contains("bakery") && stderr.contains("shop"), "{stderr}");
 }
 
 #[test]
-fn a_password_file_that_is_missing_or_empty_is_named() {
+fn missing_or_empty_password_file_is_reported() {
     let member = Member::new();
     fs::write(member.path("admin"), "").expect("emptied");
-    member.refused(&["admin", "is empty", "write the password into its first line"]);
+    member.assert_refused(&["admin", "is empty", "write the password into its first line"]);
     fs::remove_file(member.path("admin")).expect("removed");
-    member.refused(&["cannot read the password file", "admin", "correct its path"]);
+    member.assert_refused(&["cannot read the password file", "admin", "correct its path"]);
 }
 
 #[test]
-fn a_port_in_use_is_named() {
-    for (index, name, words) in
+fn port_in_use_is_reported() {
+    for (index, name, expected) in
         [(0, "peer", "in `listen.peer`"), (1, "api", "open API port"), (2, "read_write", "open router port")]
     {
         let mut member = Member::new();
-        let taken = member.ports[index].local_addr().expect("bound");
+        let in_use = member.ports[index].local_addr().expect("bound");
         let any = "peer: 0, api: 0, read_write: 0";
-        member.listen(&any.replace(&format!("{name}: 0"), &format!("{name}: {}", taken.port())));
-        let said = member.refusal("agent");
-        assert!(said.contains(words), "'{words}' is missing in: {said}");
-        assert!(said.contains(&taken.to_string()) && said.contains("a free address"), "{said}");
+        member.set_ports(&any.replace(&format!("{name}: 0"), &format!("{name}: {}", in_use.port())));
+        let stderr = member.run_failing("agent");
+        assert!(stderr.contains(expected), "'{expected}' is missing in: {stderr}");
+        assert!(stderr.contains(&in_use.to_string()) && stderr.contains("a free address"), "{stderr}");
     }
 }
 
@@ -238,118 +236,118 @@ fn a_directory_of_another_member_or_cluster_is_refused() {
     fs::create_dir(member.path("agent")).expect("directory");
     let record = r#"{"version":1,"cluster":"bakery","member":2,"record":{}}"#;
     fs::write(member.path("agent/record.json"), record).expect("a record");
-    let said = member.refusal("agent");
-    assert!(said.contains("belongs to member 2 of cluster bakery, not to member 1 of shop: check `directory`"), "{said}");
+    let stderr = member.run_failing("agent");
+    assert!(stderr.contains("belongs to member 2 of cluster bakery, not to member 1 of shop: check `directory`"), "{stderr}");
     assert_eq!(fs::read_to_string(member.path("agent/record.json")).expect("still there"), record);
 }
 
-/// A port below those of outgoing connections, so that nobody gets it in between; each test has its own hundred.
+/// A free port below the ephemeral range, so that no outgoing connection takes it. Each test has its own 100 ports.
 fn fixed_port(from: u16) -> u16 {
     (from..from + 100).find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).expect("a free port")
 }
 
-/// The answer of `GET path`, headers and all; empty while nobody listens.
+/// The raw response to `GET path`, with headers. Empty if the port is closed.
 fn get(port: u16, path: &str) -> String {
-    ask(port, "GET", path, "")
+    request(port, "GET", path, "")
 }
 
-/// The same with the token that allows changes.
-fn ask(port: u16, method: &str, path: &str, body: &str) -> String {
-    let mut answer = String::new();
+/// Sends a request with the API token, and returns the raw response.
+fn request(port: u16, method: &str, path: &str, body: &str) -> String {
+    let mut response = String::new();
     if let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)) {
         let head = format!("host: test\r\nconnection: close\r\nauthorization: Bearer {TOKEN}\r\ncontent-length: {}", body.len());
-        let asked = write!(stream, "{method} {path} HTTP/1.1\r\n{head}\r\n\r\n{body}");
-        let _ = asked.and_then(|()| stream.read_to_string(&mut answer));
+        let sent = write!(stream, "{method} {path} HTTP/1.1\r\n{head}\r\n\r\n{body}");
+        let _ = sent.and_then(|()| stream.read_to_string(&mut response));
     }
-    answer
+    response
 }
 
-/// A program that is told to stop, and waited for, however the test ends.
-struct Running(Child);
+/// A child process that is stopped and awaited on drop.
+struct ChildGuard(Child);
 
-impl Drop for Running {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         let _ = Command::new("kill").arg(self.0.id().to_string()).status();
-        let begun = Instant::now();
-        while matches!(self.0.try_wait(), Ok(None)) && begun.elapsed() < PATIENCE {
+        let started = Instant::now();
+        while matches!(self.0.try_wait(), Ok(None)) && started.elapsed() < TIMEOUT {
             std::thread::sleep(Duration::from_millis(10));
         }
         let _ = self.0.kill();
     }
 }
 
-/// A member that founds a cluster alone, without a server program.
-fn alone(api: u16) -> (Member, Running) {
-    run_alone(Member::new(), api)
+/// Starts a member that bootstraps a single-member cluster. Its server binary is missing.
+fn start_single(api: u16) -> (Member, ChildGuard) {
+    start_single_with(Member::new(), api)
 }
 
-fn run_alone(mut member: Member, api: u16) -> (Member, Running) {
-    member.settings = member
-        .settings
+fn start_single_with(mut member: Member, api: u16) -> (Member, ChildGuard) {
+    member.config = member
+        .config
         .lines()
         .filter(|line| !line.contains("id: 2") && !line.contains("id: 3"))
         .fold(String::new(), |text, line| format!("{text}{line}\n"));
     member.replace("/supervisor.sock }", "/supervisor.sock, command: [/nonexistent/mysqld] }");
-    member.listen(&format!("peer: 0, api: {api}, read_write: 0"));
+    member.set_ports(&format!("peer: 0, api: {api}, read_write: 0"));
     fs::write(member.path("token"), TOKEN).expect("token");
-    member.settings.push_str(&format!("token_file: {}\n", member.path("token").display()));
+    member.config.push_str(&format!("token_file: {}\n", member.path("token").display()));
     fs::remove_dir_all(member.path("data/db")).expect("emptied");
     let file = member.path("regent.yaml");
-    fs::write(&file, &member.settings).expect("settings");
-    let mut program = Command::new(env!("CARGO_BIN_EXE_regent"));
-    program.args(["run", "--config"]).arg(&file).env("RUST_LOG", "off").stdout(Stdio::null()).stderr(Stdio::null());
-    let running = Running(program.spawn().expect("regent starts"));
+    fs::write(&file, &member.config).expect("settings");
+    let mut regent = Command::new(env!("CARGO_BIN_EXE_regent"));
+    regent.args(["run", "--config"]).arg(&file).env("RUST_LOG", "off").stdout(Stdio::null()).stderr(Stdio::null());
+    let running = ChildGuard(regent.spawn().expect("regent starts"));
     (member, running)
 }
 
-/// Asks until the answer has these words.
+/// Polls until the response contains `expected`.
 #[track_caller]
-fn until(words: &str, ask: impl Fn() -> String) -> String {
-    let begun = Instant::now();
+fn wait_for(expected: &str, poll: impl Fn() -> String) -> String {
+    let started = Instant::now();
     loop {
-        let seen = ask();
-        if seen.contains(words) {
-            return seen;
+        let response = poll();
+        if response.contains(expected) {
+            return response;
         }
-        assert_in_time!(begun.elapsed() < PATIENCE, "'{words}' does not come: {seen}");
+        assert_in_time!(started.elapsed() < TIMEOUT, "'{expected}' does not come: {response}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
 #[test]
-fn a_missing_database_program_shows_in_the_list_while_the_agent_runs() {
+fn missing_server_binary_is_reported_while_the_agent_keeps_running() {
     let api = fixed_port(28_800);
-    let (member, _running) = alone(api);
-    let seen = until("the tool mysqld is missing; looked in /nonexistent", || get(api, "/cluster"));
-    assert!(seen.contains("correct `supervisor.command`"), "no remedy: {seen}");
-    until("regent_errors{what=\"missing_program\"", || get(api, "/metrics"));
+    let (member, _running) = start_single(api);
+    let response = wait_for("the tool mysqld is missing; looked in /nonexistent", || get(api, "/cluster"));
+    assert!(response.contains("correct `supervisor.command`"), "no remedy: {response}");
+    wait_for("regent_errors{what=\"missing_program\"", || get(api, "/metrics"));
     assert!(get(api, "/primary").starts_with("HTTP/1.1 503"), "nobody is primary");
     assert!(get(api, "/liveness").starts_with("HTTP/1.1 200"), "the agent itself is well: a restart would not help");
-    let made = fs::read_dir(member.path("data/db")).map_or(0, Iterator::count);
-    assert_eq!(made, 0, "nothing was made but the directory");
+    let entries = fs::read_dir(member.path("data/db")).map_or(0, Iterator::count);
+    assert_eq!(entries, 0, "nothing was made but the directory");
 }
 
 #[test]
-fn the_port_of_a_server_that_does_not_run_is_kept_for_it() {
+fn port_of_a_stopped_server_stays_reserved() {
     let (mut member, api, admin) = (Member::new(), fixed_port(28_500), fixed_port(28_600));
-    let drawn = member.ports[4].local_addr().expect("bound").port();
-    member.replace(&format!("admin_port: {drawn}"), &format!("admin_port: {admin}"));
-    let (_member, _running) = run_alone(member, api);
-    until("HTTP/1.1 200", || get(api, "/liveness"));
+    let old_port = member.ports[4].local_addr().expect("bound").port();
+    member.replace(&format!("admin_port: {old_port}"), &format!("admin_port: {admin}"));
+    let (_member, _running) = start_single_with(member, api);
+    wait_for("HTTP/1.1 200", || get(api, "/liveness"));
     let outgoing = tokio::net::TcpSocket::new_v4().expect("a socket");
     outgoing.bind(([127, 0, 0, 1], admin).into()).expect_err("no connection gets it");
     TcpListener::bind(("127.0.0.1", admin)).expect("a server gets it");
 }
 
 #[test]
-fn one_request_changes_the_timings_of_a_running_raft() {
+fn config_change_updates_raft_timings_at_runtime() {
     let api = fixed_port(28_900);
-    let (_member, _running) = alone(api);
-    until("\"stall_tolerance_ms\":5000", || get(api, "/config"));
-    let refused = ask(api, "PATCH", "/config", r#"{"stall_tolerance_ms":5}"#);
+    let (_member, _running) = start_single(api);
+    wait_for("\"stall_tolerance_ms\":5000", || get(api, "/config"));
+    let refused = request(api, "PATCH", "/config", r#"{"stall_tolerance_ms":5}"#);
     assert!(refused.contains("use 1000 to 120000"), "{refused}");
     for (change, election_ms) in [(r#"{"stall_tolerance_ms":10000}"#, 1200), (r#"{"lease_ms":1000}"#, 200)] {
-        until("HTTP/1.1 200", || ask(api, "PATCH", "/config", change));
-        until(&format!("\"election_max_ms\":{election_ms}"), || get(api, "/cluster"));
+        wait_for("HTTP/1.1 200", || request(api, "PATCH", "/config", change));
+        wait_for(&format!("\"election_max_ms\":{election_ms}"), || get(api, "/cluster"));
     }
 }

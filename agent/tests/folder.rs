@@ -1,5 +1,4 @@
-//! The agent's folder on a pod's volume goes to a user of the agent's own, and back, by the programs that a pod's init containers run. It is
-//! about two users, so it needs root.
+//! A pod's init commands transfer the agent directory to a dedicated user and back. Using two users requires root.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
@@ -9,29 +8,27 @@ use std::process::{Command, Output};
 
 use tempfile::TempDir;
 
-const DATABASE: u32 = 60_001;
-const AGENT: u32 = 60_002;
+const DB_UID: u32 = 60_001;
+const AGENT_UID: u32 = 60_002;
 /// The pod's `fsGroup`.
 const GROUP: u32 = 60_003;
 
 struct Volume {
     dir: TempDir,
-    program: PathBuf,
+    binary: PathBuf,
 }
 
-// === impl Volume ===
-
 impl Volume {
-    /// With the folder of an agent that ran as the database's user.
+    /// A volume with the directory of an agent that ran as the database user.
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let program = dir.path().join("regent");
-        // By a child: a program that this process has written is busy for as long as a fork of another test holds its descriptor.
-        let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_regent")).arg(&program).status().expect("cp");
+        let binary = dir.path().join("regent");
+        // A child copies it. If this process did, another test's fork could hold the descriptor and keep the binary busy.
+        let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_regent")).arg(&binary).status().expect("cp");
         assert!(copied.success());
-        let volume = Self { dir, program };
+        let volume = Self { dir, binary };
         fs::set_permissions(volume.dir.path(), Permissions::from_mode(0o755)).expect("open to all");
-        for (path, user, mode) in [("", 0, 0o2775), ("regent-agent", DATABASE, 0o2755), ("regent-agent/raft", DATABASE, 0o700)] {
+        for (path, user, mode) in [("", 0, 0o2775), ("regent-agent", DB_UID, 0o2755), ("regent-agent/raft", DB_UID, 0o700)] {
             let path = volume.path(path);
             fs::create_dir(&path).expect("a folder");
             chown(&path, Some(user), Some(GROUP)).expect("root gives it away");
@@ -41,7 +38,7 @@ impl Volume {
             let path = volume.path("regent-agent").join(name);
             fs::write(&path, name).expect("a file");
             fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("its mode");
-            chown(&path, Some(DATABASE), Some(GROUP)).expect("root gives it away");
+            chown(&path, Some(DB_UID), Some(GROUP)).expect("root gives it away");
         }
         volume
     }
@@ -50,36 +47,35 @@ impl Volume {
         self.dir.path().join("volume").join(name)
     }
 
-    fn run(&self, user: u32, words: &[&str]) -> Output {
-        let words =
-            words.iter().map(|word| if *word == "FOLDER" { self.path("regent-agent").into_os_string() } else { word.into() });
-        Command::new(&self.program).args(words).uid(user).gid(GROUP).output().expect("it runs")
+    fn run(&self, user: u32, args: &[&str]) -> Output {
+        let args = args.iter().map(|arg| if *arg == "FOLDER" { self.path("regent-agent").into_os_string() } else { arg.into() });
+        Command::new(&self.binary).args(args).uid(user).gid(GROUP).output().expect("it runs")
     }
 
-    /// As `regent-install` does it.
-    fn install(&self, handover: &[&str]) -> Output {
+    /// Runs the command of the `regent-install` container.
+    fn install(&self, flags: &[&str]) -> Output {
         let target = self.path("program");
-        let words = [&["install", "--make", "FOLDER"][..], handover, &[target.to_str().expect("plain letters")]].concat();
-        self.run(DATABASE, &words)
+        let args = [&["install", "--make", "FOLDER"][..], flags, &[target.to_str().expect("plain letters")]].concat();
+        self.run(DB_UID, &args)
     }
 
-    /// All of it is there, once, and this user's.
-    fn belongs_to(&self, user: u32) {
-        let folder = self.path("regent-agent");
-        assert_eq!(fs::metadata(&folder).expect("a folder").uid(), user);
+    /// Asserts that the agent directory is complete, exists only once, and is owned by `user`.
+    fn assert_owner(&self, user: u32) {
+        let dir = self.path("regent-agent");
+        assert_eq!(fs::metadata(&dir).expect("a folder").uid(), user);
         for name in ["record.json", "raft/log"] {
-            assert_eq!(fs::read_to_string(folder.join(name)).expect("a file"), name);
+            assert_eq!(fs::read_to_string(dir.join(name)).expect("a file"), name);
         }
-        let all = fs::read_dir(self.path("")).expect("the volume").flatten();
-        assert_eq!(all.filter(|entry| entry.file_name().to_string_lossy().starts_with("regent-agent")).count(), 1);
+        let entries = fs::read_dir(self.path("")).expect("the volume").flatten();
+        assert_eq!(entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("regent-agent")).count(), 1);
     }
 }
 
-fn good(output: &Output) {
-    assert!(output.status.success(), "{}", said(output));
+fn assert_ok(output: &Output) {
+    assert!(output.status.success(), "{}", stderr(output));
 }
 
-fn said(output: &Output) -> String {
+fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
@@ -88,46 +84,46 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
-fn the_agents_folder_goes_to_its_own_user_and_back_and_is_never_there_twice() {
+fn agent_directory_moves_to_a_dedicated_user_and_back_without_duplicates() {
     let volume = Volume::new();
-    let refused = volume.run(AGENT, &["folder", "FOLDER"]);
-    assert!(!refused.status.success() && said(&refused).contains("regent.dev/agent-user: database"), "{}", said(&refused));
-    volume.belongs_to(DATABASE);
+    let refused = volume.run(AGENT_UID, &["folder", "FOLDER"]);
+    assert!(!refused.status.success() && stderr(&refused).contains("regent.dev/agent-user: database"), "{}", stderr(&refused));
+    volume.assert_owner(DB_UID);
 
-    good(&volume.install(&["--share"]));
-    good(&volume.run(AGENT, &["folder", "--early", "FOLDER"]));
-    volume.belongs_to(AGENT);
+    assert_ok(&volume.install(&["--share"]));
+    assert_ok(&volume.run(AGENT_UID, &["folder", "--early", "FOLDER"]));
+    volume.assert_owner(AGENT_UID);
     assert_eq!(mode(&volume.path("regent-agent")), 0o770, "who founds a cluster cannot see that there is none");
     // The next start of the pod.
-    good(&volume.install(&["--share"]));
-    good(&volume.run(AGENT, &["folder", "FOLDER"]));
-    volume.belongs_to(AGENT);
+    assert_ok(&volume.install(&["--share"]));
+    assert_ok(&volume.run(AGENT_UID, &["folder", "FOLDER"]));
+    volume.assert_owner(AGENT_UID);
     assert_eq!(mode(&volume.path("regent-agent")), 0o700, "the database's user looks into it");
 
-    // An agent that runs as the database's user must not begin with nothing.
+    // An agent that runs as the database user must not start with an empty directory.
     let refused = volume.install(&[]);
-    assert!(!refused.status.success() && said(&refused).contains("which transfers the directory back"), "{}", said(&refused));
+    assert!(!refused.status.success() && stderr(&refused).contains("which transfers the directory back"), "{}", stderr(&refused));
 
-    good(&volume.run(AGENT, &["folder", "--share", "FOLDER"]));
-    good(&volume.install(&["--take"]));
-    volume.belongs_to(DATABASE);
-    good(&volume.install(&[]));
+    assert_ok(&volume.run(AGENT_UID, &["folder", "--share", "FOLDER"]));
+    assert_ok(&volume.install(&["--take"]));
+    volume.assert_owner(DB_UID);
+    assert_ok(&volume.install(&[]));
 }
 
 #[test]
-fn on_a_volume_that_exchanges_no_folders_the_group_is_enough_unless_somebody_insists() {
+fn or_group_flag_falls_back_to_group_access_if_the_directory_swap_fails() {
     let volume = Volume::new();
-    // With this bit nobody moves what is another's.
+    // The sticky bit prevents renaming another user's directory.
     fs::set_permissions(volume.path(""), Permissions::from_mode(0o3775)).expect("its mode");
-    good(&volume.install(&["--share"]));
-    let refused = volume.run(AGENT, &["folder", "FOLDER"]);
-    assert!(!refused.status.success() && said(&refused).contains("cannot swap"), "{}", said(&refused));
+    assert_ok(&volume.install(&["--share"]));
+    let refused = volume.run(AGENT_UID, &["folder", "FOLDER"]);
+    assert!(!refused.status.success() && stderr(&refused).contains("cannot swap"), "{}", stderr(&refused));
     for _start in 0..2 {
-        let shared = volume.run(AGENT, &["folder", "--or-group", "FOLDER"]);
-        good(&shared);
-        assert!(said(&shared).contains("the database's user keeps access"), "{}", said(&shared));
-        volume.belongs_to(DATABASE);
+        let shared = volume.run(AGENT_UID, &["folder", "--or-group", "FOLDER"]);
+        assert_ok(&shared);
+        assert!(stderr(&shared).contains("the database's user keeps access"), "{}", stderr(&shared));
+        volume.assert_owner(DB_UID);
         assert_eq!(mode(&volume.path("regent-agent")) & 0o070, 0o070, "the agent has no way in");
-        good(&volume.install(&["--share"]));
+        assert_ok(&volume.install(&["--share"]));
     }
 }

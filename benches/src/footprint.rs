@@ -1,43 +1,40 @@
-//! What a process costs: private memory from `smaps_rollup`, processor time from the scheduler's own account.
+//! Resource use of a process: private memory from `smaps_rollup`, CPU time from `schedstat`.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use regent_chaos::cluster::{Cluster, Part};
+use regent_chaos::cluster::{Cluster, Component};
 use serde::Serialize;
 use tokio::time::sleep;
 
-/// An agent keeps its picture of the cluster fresh for less than this after somebody has asked for it.
-const FORGETS: Duration = Duration::from_secs(6);
+/// After a status request, an agent keeps refreshing its cluster view for less than this time.
+const SETTLE_TIME: Duration = Duration::from_secs(6);
 
 /// One process on an idle cluster.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Footprint {
-    /// `m1 agent`.
+    /// For example `m1 agent`.
     pub(crate) process: String,
     /// Memory that would be free without it, MiB.
     pub(crate) private_mb: f64,
-    /// Processor time, per cent of one core.
+    /// CPU use, as a percentage of one core.
     pub(crate) cpu_percent: f64,
 }
 
-/// What Regent costs beside one server: of all members the highest of each.
+/// Regent's overhead per server. Each field is the maximum over all members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct MemberCost {
-    /// Private memory of an agent, bytes.
     pub(crate) agent_private_bytes: u64,
-    /// Private memory of a supervisor, its outer process included, bytes.
+    /// Includes the supervisor's outer process.
     pub(crate) supervisor_private_bytes: u64,
-    /// Processor time of agent and supervisor together, per cent of one core.
+    /// CPU use of agent and supervisor together, as a percentage of one core.
     pub(crate) idle_cpu_percent: f64,
 }
 
-// === impl MemberCost ===
-
 impl MemberCost {
-    /// Sums up by the first word of a process's name, which is the member's.
+    /// Sums the processes of each member and takes the maxima. The first word of a process name is the member.
     pub(crate) fn highest(footprint: &[Footprint]) -> Self {
         let mut members: BTreeMap<&str, Self> = BTreeMap::new();
         for process in footprint {
@@ -59,28 +56,28 @@ impl MemberCost {
     }
 }
 
-/// Watches all agents and supervisors for this long, once they are idle.
-pub(crate) async fn measure(cluster: &Cluster, length: Duration) -> Result<Vec<Footprint>> {
+/// Measures all agents and supervisors for `duration`, once they are idle.
+pub(crate) async fn measure(cluster: &Cluster, duration: Duration) -> Result<Vec<Footprint>> {
     let mut processes = Vec::new();
     for member in cluster.databases() {
-        // SIGCONT to a running process does nothing, and tells its id.
-        let agent = cluster.thaw(member.id, Part::Agent)?.pids;
+        // SIGCONT does nothing to a running process. It is sent only to get the PID.
+        let agent = cluster.thaw(member.id, Component::Agent)?.pids;
         for (pids, name) in [(agent, "agent"), (cluster.supervisor_pids(member.id)?, "supervisor")] {
             processes.extend(pids.into_iter().map(|pid| (format!("{} {name}", member.name), pid)));
         }
     }
-    sleep(FORGETS).await;
-    watch(processes, length).await
+    sleep(SETTLE_TIME).await;
+    watch(processes, duration).await
 }
 
-/// Watches named processes for this long. All of them must live to the end.
-pub(crate) async fn watch(processes: Vec<(String, i32)>, length: Duration) -> Result<Vec<Footprint>> {
+/// Measures the named processes for `duration`. None of them may exit meanwhile.
+pub(crate) async fn watch(processes: Vec<(String, i32)>, duration: Duration) -> Result<Vec<Footprint>> {
     let before = processes.iter().map(|(_, pid)| cpu_time(*pid, "")).collect::<Result<Vec<_>>>()?;
-    let began = Instant::now();
-    sleep(length).await;
-    let took = began.elapsed().as_secs_f64();
+    let started = Instant::now();
+    sleep(duration).await;
+    let elapsed = started.elapsed().as_secs_f64();
     let footprint = |((process, pid), before): ((String, i32), Duration)| {
-        let cpu_percent = cpu_time(pid, "")?.saturating_sub(before).as_secs_f64() / took * 100.0;
+        let cpu_percent = cpu_time(pid, "")?.saturating_sub(before).as_secs_f64() / elapsed * 100.0;
         Ok(Footprint { process, private_mb: private_bytes(pid)? as f64 / f64::from(1 << 20), cpu_percent })
     };
     processes.into_iter().zip(before).map(footprint).collect()
@@ -93,13 +90,13 @@ fn private_bytes(pid: i32) -> Result<u64> {
     Ok(private.filter_map(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok()).sum::<u64>() * 1024)
 }
 
-/// Time on a processor, of all threads that live now and whose names begin with this.
-pub(crate) fn cpu_time(pid: i32, named: &str) -> Result<Duration> {
+/// The CPU time of all live threads whose names start with `prefix`.
+pub(crate) fn cpu_time(pid: i32, prefix: &str) -> Result<Duration> {
     let path = format!("/proc/{pid}/task");
     let mut total = 0;
     for thread in fs::read_dir(&path).with_context(|| format!("read {path}"))? {
         let thread = thread?.path();
-        if !named.is_empty() && !fs::read_to_string(thread.join("comm")).unwrap_or_default().starts_with(named) {
+        if !prefix.is_empty() && !fs::read_to_string(thread.join("comm")).unwrap_or_default().starts_with(prefix) {
             continue;
         }
         let text = fs::read_to_string(thread.join("schedstat")).unwrap_or_default();
@@ -113,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_costs_its_agent_and_both_of_its_supervisors_processes() {
+    fn member_cost_includes_agent_and_both_supervisor_processes() {
         let process = |name: &str, private_mb, cpu_percent| Footprint { process: name.to_owned(), private_mb, cpu_percent };
         let all = [
             process("m1 agent", 4.0, 0.25),
@@ -127,13 +124,13 @@ mod tests {
     }
 
     #[test]
-    fn this_process_has_private_memory_and_uses_the_processor() {
-        let me = i32::try_from(std::process::id()).expect("pid");
-        assert!(private_bytes(me).expect("readable") > 0);
-        let before = cpu_time(me, "").expect("readable");
-        let until = Instant::now() + Duration::from_secs(10);
-        while cpu_time(me, "").expect("readable") <= before {
-            assert!(Instant::now() < until, "ten seconds of work are no time");
+    fn reads_private_memory_and_cpu_time_of_own_process() {
+        let pid = i32::try_from(std::process::id()).expect("pid");
+        assert!(private_bytes(pid).expect("readable") > 0);
+        let before = cpu_time(pid, "").expect("readable");
+        let deadline = Instant::now() + Duration::from_secs(10);
+        while cpu_time(pid, "").expect("readable") <= before {
+            assert!(Instant::now() < deadline, "ten seconds of work are no time");
         }
     }
 }

@@ -1,21 +1,21 @@
-//! `regent-bench load`: what agreement costs a busy database. The engine's own benchmark, on the same servers, side by side.
+//! `regent-bench load`: Regent's throughput overhead, measured side by side with the engine's standard benchmark.
 //!
 //! ```text
 //!   sysbench, pgbench ──► plain replication, no agent ┐ a pair   ┐
-//!                     ──► Regent's primary            ┘          │ a round, every other one backwards:
-//!                     ──► HAProxy ──► Regent's primary ┐ a pair  │ whatever drifts meets both of a pair
+//!                     ──► Regent's primary            ┘          │ a round; every other one runs in reverse,
+//!                     ──► HAProxy ──► Regent's primary ┐ a pair  │ so that drift affects both sides equally
 //!                     ──► router  ──► Regent's primary ┘         ┘
 //! ```
 //!
-//! A ratio is that of two runs next to each other; of all pairs the median counts, and its spread says what it is worth.
+//! Each ratio compares two adjacent runs. The result is the median of all ratios, and their spread shows its precision.
 
 mod balancer;
-mod figures;
-mod marks;
+mod markers;
 mod memory;
 mod output;
 mod pair;
-mod running;
+mod process;
+mod results;
 mod sides;
 mod tool;
 
@@ -26,152 +26,152 @@ use regent_chaos::report::{Conditions, write_json};
 use regent_chaos::workload::install_logging;
 use regent_core::EngineKind;
 
-use figures::{Cell, Figures, Run};
-use pair::Game;
-use sides::{Side, Stage};
-use tool::{Tool, Work};
+use pair::PairBench;
+use results::{LoadResults, Run, Series};
+use sides::{LoadTestbed, Side};
+use tool::{Tool, WorkloadKind};
 
-/// A round in which the primary changed, or a benchmark failed, is played again; so often in a row.
+/// Attempts per round. A round is repeated if the primary changed or a benchmark failed.
 const ATTEMPTS: u32 = 3;
-/// Before the first measured run of a kind each cluster runs for so long: caches are warm, files have grown.
-const WARM_UP: u32 = 2;
+/// Each cluster runs each workload this long before measuring, so that caches are warm and files have grown.
+const WARM_UP_S: u32 = 2;
 
-/// Puts a cluster under the engine's own benchmark, pair by pair with plain replication, and the router with HAProxy.
+/// Benchmarks a cluster against plain replication, and the router against HAProxy.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct LoadOptions {
     /// mysql, mariadb or postgres.
     #[arg(long, env = "ENGINE", default_value = "mysql")]
     engine: EngineKind,
-    /// What the clients do, in this order. Reads come first: the proxies write to Regent's tables, too, which grow more than the plain ones.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Work::Reads, Work::Writes, Work::Mixed])]
-    work: Vec<Work>,
+    /// Workloads, in run order. Reads come first, because the proxy runs also write to Regent's tables, which outgrow the plain
+    /// ones.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [WorkloadKind::Reads, WorkloadKind::Writes, WorkloadKind::Mixed])]
+    work: Vec<WorkloadKind>,
     /// How many clients at once.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 8, 64], value_parser = clap::value_parser!(u32).range(1..=2000))]
     clients: Vec<u32>,
-    /// Pairs of runs for each figure.
+    /// Pairs of runs for each result.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pairs: u32,
     /// Length of a run.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     seconds: u32,
-    /// The two runs of a pair take turns of this length: for machines whose speed changes from second to second. It should be several times
-    /// as long as a transaction takes.
+    /// Interleaves the two runs of a pair in time slices of this length, for machines whose speed fluctuates. It should be
+    /// several times the duration of a transaction.
     #[arg(long, value_parser = clap::value_parser!(u64).range(20..=10_000))]
     turn_ms: Option<u64>,
-    /// Measures one of the two pairs alone.
+    /// Runs only one of the two comparisons.
     #[arg(long, value_enum)]
-    only: Option<Pair>,
-    /// The plain servers replicate as Regent's do: by as many appliers (MySQL, MariaDB); by TLS, with checksums, hint bits in the WAL
-    /// and the replicas' feedback (PostgreSQL).
+    only: Option<Comparison>,
+    /// Makes the plain servers replicate like Regent's: as many applier threads (MySQL, MariaDB); TLS, checksums, `wal_log_hints`
+    /// and standby feedback (PostgreSQL).
     #[arg(long)]
     alike: bool,
     /// Rows of the largest table; 100,000 for sysbench and 1,000,000 for pgbench by default.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1000..=100_000_000))]
     rows: Option<u32>,
-    /// Where the servers keep their data: all on this machine's disk, or each on a disk of its own, played by memory.
+    /// Where the servers keep their data: all on this machine's disk, or each on its own tmpfs volume.
     #[arg(long, value_enum, default_value_t = Disks::Shared)]
     disks: Disks,
-    /// MySQL, MariaDB: replicas apply after each run, not during it. They leave processors and disk to their primary then, as those on machines
-    /// of their own do.
+    /// MySQL, MariaDB: replicas apply after each run, not during it. This leaves CPU and disk to the primary, as on separate
+    /// machines.
     #[arg(long)]
     apply_after: bool,
     /// A server setting for Regent's side, to see what it costs; may be repeated.
-    #[arg(long, value_name = "NAME=VALUE", value_parser = setting)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_setting)]
     set: Vec<(String, String)>,
-    /// Writes all figures to this file, as JSON.
+    /// Writes the results to this file as JSON.
     #[arg(long, env = "REPORT")]
     report: Option<PathBuf>,
 }
 
-fn setting(text: &str) -> Result<(String, String)> {
+fn parse_setting(text: &str) -> Result<(String, String)> {
     let (name, value) = text.split_once('=').context("write NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
-/// What is compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Pair {
-    /// Regent's primary with plain replication.
+enum Comparison {
+    /// Regent's primary against plain replication.
     Servers,
-    /// The router with HAProxy.
+    /// The router against HAProxy.
     Proxies,
 }
 
 /// Where the servers keep their data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Disks {
-    /// Syncs of all members stand in one queue.
+    /// The fsyncs of all members share one queue.
     Shared,
     /// Each member has a volume of its own in memory, where a sync takes no time.
     Memory,
 }
 
-/// Measures everything, prints it and writes the report. Whether all was measured.
+/// Runs the benchmark, prints the results and writes the report. Returns whether all measurements completed.
 pub(crate) async fn run(options: &LoadOptions) -> Result<bool> {
     ensure!(
         !options.apply_after || options.engine != EngineKind::Postgres,
         "PostgreSQL's replicas apply alike on both sides: leave `--apply-after` out"
     );
     install_logging();
-    crate::sessions::allow_open_files()?;
+    crate::sessions::raise_file_limit()?;
     if options.disks == Disks::Memory {
-        memory::enter()?;
+        memory::enter_namespace()?;
     }
-    let mut figures = Figures::new(options, Conditions::here());
-    // What was measured until then is not to be lost; that not all was, is a failure.
-    let measured = Box::pin(measure(options, &mut figures)).await;
-    figures.missing = measured.err().map(|error| format!("{error:#}")).unwrap_or_default();
-    println!("\n{}", figures.table());
-    options.write(&figures)?;
-    Ok(figures.missing.is_empty())
+    let mut results = LoadResults::new(options, Conditions::detect());
+    // On an error, keep the partial results but fail the run.
+    let outcome = Box::pin(measure(options, &mut results)).await;
+    results.error = outcome.err().map(|error| format!("{error:#}")).unwrap_or_default();
+    println!("\n{}", results.table());
+    options.write_report(&results)?;
+    Ok(results.error.is_empty())
 }
 
-async fn measure(options: &LoadOptions, figures: &mut Figures) -> Result<()> {
+async fn measure(options: &LoadOptions, results: &mut LoadResults) -> Result<()> {
     let tool = Tool::find(options.engine, options.rows)?;
-    println!("{}: {}; {}", options.engine, tool.name(), options.length());
-    let stage = Stage::build(options, &tool).await?;
-    let measured = Box::pin(play(options, figures, &stage, &tool)).await;
-    if measured.is_err() {
-        eprintln!("{}", stage.story());
+    println!("{}: {}; {}", options.engine, tool.name(), options.estimate());
+    let testbed = LoadTestbed::build(options, &tool).await?;
+    let outcome = Box::pin(run_workloads(options, results, &testbed, &tool)).await;
+    if outcome.is_err() {
+        eprintln!("{}", testbed.log_tails());
     }
-    measured
+    outcome
 }
 
-async fn play(options: &LoadOptions, figures: &mut Figures, stage: &Stage, tool: &Tool) -> Result<()> {
-    figures.conditions.server = stage.server_version().await;
-    for side in stage.sides().await?.into_iter().filter(|side| side.own_tables) {
+async fn run_workloads(options: &LoadOptions, results: &mut LoadResults, testbed: &LoadTestbed, tool: &Tool) -> Result<()> {
+    results.conditions.server = testbed.server_version().await;
+    for side in testbed.sides().await?.into_iter().filter(|side| side.owns_tables) {
         println!("fills the tables of {}", side.name);
         tool.fill(&side).await.with_context(|| format!("fill the tables of {}", side.name))?;
     }
-    // What the tables have left to write must not be the first run's.
+    // Flush the initial load's dirty pages, so that they do not slow the first run.
     tokio::task::spawn_blocking(rustix::fs::sync).await.context("write out what the tables left")?;
     for work in &options.work {
-        for side in stage.sides().await?.into_iter().filter(|side| side.own_tables) {
-            tool.warm(&side, *work, WARM_UP).await.with_context(|| format!("warm {} up", side.name))?;
-            let mut marks = stage.marks(&side).await?;
-            let mark = marks.write().await?;
-            marks.applied(mark).await?;
+        for side in testbed.sides().await?.into_iter().filter(|side| side.owns_tables) {
+            tool.warm_up(&side, *work, WARM_UP_S).await.with_context(|| format!("warm {} up", side.name))?;
+            let mut markers = testbed.markers(&side).await?;
+            let marker = markers.write().await?;
+            markers.wait_applied(marker).await?;
         }
         for clients in &options.clients {
-            let mut cell = Cell::new(*work, *clients);
+            let mut series = Series::new(*work, *clients);
             for pair in 0..options.pairs {
-                let runs = round(Game { options, stage, tool, work: *work, clients: *clients }, pair % 2 == 1).await?;
-                cell.add(runs);
-                println!("{}", cell.line());
+                let runs = round(PairBench { options, testbed, tool, work: *work, clients: *clients }, pair % 2 == 1).await?;
+                series.add(runs);
+                println!("{}", series.progress_line());
             }
-            figures.results.push(cell);
-            // Whoever ends it early keeps what there is.
-            options.write(figures)?;
+            results.results.push(series);
+            // Save after each series, so that an interrupted run keeps its results.
+            options.write_report(results)?;
         }
     }
     Ok(())
 }
 
-/// All sides once. What a change of the primary, or a failed run, has touched is thrown away and played again.
-async fn round(game: Game<'_>, backwards: bool) -> Result<Vec<(&'static str, Run)>> {
+/// Runs every side once. The round is discarded and repeated if the primary changed or a run failed.
+async fn round(bench: PairBench<'_>, backwards: bool) -> Result<Vec<(&'static str, Run)>> {
     let mut attempt = 1;
     loop {
-        match try_round(game, backwards).await {
+        match try_round(bench, backwards).await {
             Ok(runs) => return Ok(runs),
             Err(error) if attempt < ATTEMPTS => eprintln!("regent-bench: played again: {error:#}"),
             Err(error) => return Err(error),
@@ -180,37 +180,35 @@ async fn round(game: Game<'_>, backwards: bool) -> Result<Vec<(&'static str, Run
     }
 }
 
-async fn try_round(game: Game<'_>, backwards: bool) -> Result<Vec<(&'static str, Run)>> {
-    let stage = game.stage;
-    let mut sides = stage.sides().await?;
+async fn try_round(bench: PairBench<'_>, backwards: bool) -> Result<Vec<(&'static str, Run)>> {
+    let testbed = bench.testbed;
+    let mut sides = testbed.sides().await?;
     if backwards {
         sides.reverse();
     }
-    let epoch = stage.epoch().await?;
+    let epoch = testbed.epoch().await?;
     let mut runs = Vec::new();
-    for pair in sides.chunks(2).filter(|pair| game.options.plays(&pair[0])) {
-        runs.extend(Box::pin(game.play(pair)).await?);
+    for pair in sides.chunks(2).filter(|pair| bench.options.includes(&pair[0])) {
+        runs.extend(Box::pin(bench.run(pair)).await?);
     }
-    let after = stage.epoch().await?;
+    let after = testbed.epoch().await?;
     ensure!(after == epoch, "the primary changed under load: {epoch} became {after}");
     Ok(runs)
 }
 
-// === impl LoadOptions ===
-
 impl LoadOptions {
-    fn plays(&self, side: &Side) -> bool {
-        self.only.is_none_or(|only| (only == Pair::Proxies) == side.proxy.is_some())
+    fn includes(&self, side: &Side) -> bool {
+        self.only.is_none_or(|only| (only == Comparison::Proxies) == side.proxy.is_some())
     }
 
-    /// Writes the report, where one is asked for.
-    fn write(&self, figures: &Figures) -> Result<()> {
+    /// Writes the report, if one was requested.
+    fn write_report(&self, results: &LoadResults) -> Result<()> {
         let path = self.report.as_ref().filter(|path| !path.as_os_str().is_empty());
-        path.map_or(Ok(()), |path| write_json(figures, path))
+        path.map_or(Ok(()), |path| write_json(results, path))
     }
 
-    /// How long it takes, for people.
-    fn length(&self) -> String {
+    /// Describes the expected duration.
+    fn estimate(&self) -> String {
         let rounds = self.work.len() as u64 * self.clients.len() as u64 * u64::from(self.pairs);
         let runs = if self.only.is_some() { 2 } else { 4 };
         let seconds = rounds * runs * (u64::from(self.seconds) + 1) + 60;

@@ -1,19 +1,19 @@
-//! `regent-bench`: how long writes stop, how long they must at least, and what the agents cost, all measured in one run.
+//! `regent-bench`: measures write downtime, its lower bound and the agents' overhead in one run.
 //!
 //! ```text
 //!   cluster with agents ── kill server | kill agent and server | switchover ── gap between acknowledgements, n times
-//!   the same servers alone ── kill, promote by script over kept connections ── the floor
-//!   another product (--peer) ── the same faults, the same writer ── what a figure is worth
+//!   the same servers without agents ── kill, promote by script over open connections ── the baseline
+//!   another product (--peer) ── the same faults, the same writer ── for comparison
 //!   idle cluster ── private memory, processor time of agent and supervisor
 //!   `regent-bench load` ── the engine's own benchmark, side by side with plain replication
 //!   `regent-bench sessions` ── memory of agents with many sessions, members and failovers
 //! ```
 
-mod figures;
-mod floor;
+mod baseline;
 mod footprint;
 mod load;
 mod peer;
+mod results;
 mod run;
 mod sessions;
 
@@ -39,22 +39,22 @@ pub(crate) struct Options {
     /// default (lease 3 s) or fast (lease 1 s).
     #[arg(long, env = "PROFILE", default_value = "default")]
     pub(crate) profile: Profile,
-    /// How many clients write without pause, beside the one that measures; the servers take 90.
+    /// Number of clients that write continuously, in addition to the measuring writer. The servers accept 90.
     #[arg(long, env = "CLIENTS", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=90))]
     pub(crate) clients: u32,
-    /// Writes all figures to this file, as JSON.
+    /// Writes the results to this file as JSON.
     #[arg(long, env = "REPORT")]
     pub(crate) report: Option<PathBuf>,
     /// Keeps logs and data of the clusters.
     #[arg(long)]
     pub(crate) keep: bool,
-    /// Chooses the instants of the faults.
+    /// Seed for the fault times.
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,
-    /// How often the floor is measured.
+    /// How often the baseline (scripted failover without agents) is measured.
     #[arg(long, default_value_t = 10)]
     pub(crate) floor_rounds: u32,
-    /// Measures the floor alone: no agents, no cluster.
+    /// Measures only the baseline: no agents, no cluster.
     #[arg(long)]
     pub(crate) floor_only: bool,
     /// Another product to measure in the same run.
@@ -63,7 +63,7 @@ pub(crate) struct Options {
     /// How often each fault of the peer is measured; as often as Regent's, but at most 10 times, by default.
     #[arg(long)]
     pub(crate) peer_rounds: Option<u32>,
-    /// Measures the peer alone.
+    /// Measures only the peer.
     #[arg(long, requires = "peer", conflicts_with = "floor_only")]
     pub(crate) peer_only: bool,
     /// How long the idle cluster is watched, seconds.
@@ -71,7 +71,7 @@ pub(crate) struct Options {
     pub(crate) idle_seconds: u64,
 }
 
-/// What else can be measured.
+/// Other benchmarks.
 #[derive(Clone, Debug, Subcommand)]
 enum Command {
     Load(load::LoadOptions),
@@ -82,16 +82,16 @@ enum Command {
 async fn main() -> ExitCode {
     let mut options = Options::parse();
     match &options.command {
-        Some(Command::Load(options)) => return ended(Box::pin(load::run(options)).await),
-        Some(Command::Sessions(options)) => return ended(Box::pin(sessions::run(options)).await.map(|()| true)),
+        Some(Command::Load(options)) => return exit_code(Box::pin(load::run(options)).await),
+        Some(Command::Sessions(options)) => return exit_code(Box::pin(sessions::run(options)).await.map(|()| true)),
         None => {}
     }
     // An empty variable in a Makefile stands for no report.
     options.report = options.report.filter(|path| !path.as_os_str().is_empty());
-    ended(Box::pin(run::run(&options)).await.map(|figures| figures.passed()))
+    exit_code(Box::pin(run::run(&options)).await.map(|results| results.passed()))
 }
 
-fn ended(passed: anyhow::Result<bool>) -> ExitCode {
+fn exit_code(passed: anyhow::Result<bool>) -> ExitCode {
     match passed {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,

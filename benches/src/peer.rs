@@ -1,16 +1,16 @@
-//! Another product on the same machine, in the same run, with the same servers, writer and faults: what a figure is worth.
+//! Measures another HA product (the "peer") for comparison: same machine, run, servers, writer and faults.
 //!
 //! ```text
 //!   peer's cluster ── server killed | agent and server killed | switchover ── gap between acknowledgements, n times
 //! ```
 //!
-//! The writer is that of Regent's own figures, with one difference: a peer has no router, so it tries the servers themselves,
-//! the next one upon any error, as a client with several hosts does. A load balancer in between could only be slower.
+//! A peer has no router, so the writer connects to the servers directly and tries the next one after any error, like a multi-host
+//! client. A load balancer in between could only be slower.
 
 mod http;
 mod patroni;
-mod room;
-mod stage;
+mod sandbox;
+mod testbed;
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use serde::Serialize;
 
 use crate::Options;
 use crate::footprint::Footprint;
-pub(crate) use room::ports;
+pub(crate) use sandbox::free_ports;
 
 /// A product to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -30,20 +30,20 @@ pub(crate) enum Peer {
     Patroni,
 }
 
-/// What was measured of it.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct PeerFigures {
-    /// Its name; empty when this engine has none.
+pub(crate) struct PeerResults {
+    /// Empty if there is no peer for this engine.
     pub(crate) name: String,
-    /// Its version, and that of what it needs besides the servers.
+    /// The versions of the product and its dependencies, except the database.
     pub(crate) version: String,
     /// The settings that decide how fast it is.
     pub(crate) settings: String,
     /// How clients find the primary.
     pub(crate) route: String,
-    /// Why there are no figures, or fewer than were asked for; empty if all is there.
-    pub(crate) missing: String,
-    /// Events and gaps, judged as Regent's own.
+    /// Why results are missing or incomplete. Empty if they are complete.
+    #[serde(rename = "missing")]
+    pub(crate) error: String,
+    /// Events and write gaps, verified like Regent's.
     #[serde(flatten)]
     pub(crate) report: Report,
     /// Private memory of each of its processes while idle, MiB.
@@ -52,31 +52,29 @@ pub(crate) struct PeerFigures {
     pub(crate) idle_cpu: BTreeMap<String, f64>,
 }
 
-/// Measures the peer that was asked for. What fails is in the figures: Regent's own are not to be lost by it.
-pub(crate) async fn measure(options: &Options, peer: Peer) -> PeerFigures {
-    let mut figures = PeerFigures::default();
-    figures.report.engine = options.engine.to_string();
-    if let Some(reason) = peer.misfit(options.engine) {
-        reason.clone_into(&mut figures.missing);
+/// Measures the requested peer. Errors are stored in the results, so that Regent's own results are not lost.
+pub(crate) async fn measure(options: &Options, peer: Peer) -> PeerResults {
+    let mut results = PeerResults::default();
+    results.report.engine = options.engine.to_string();
+    if let Some(reason) = peer.unsupported(options.engine) {
+        reason.clone_into(&mut results.error);
         println!("peer: none for this engine ({reason})");
-        return figures;
+        return results;
     }
     println!("{}: peer {peer:?}", options.engine);
-    let measured: Result<()> = match peer {
-        Peer::Patroni => Box::pin(patroni::measure(options, &mut figures)).await,
+    let outcome: Result<()> = match peer {
+        Peer::Patroni => Box::pin(patroni::measure(options, &mut results)).await,
     };
-    if let Err(error) = measured {
-        figures.missing = format!("{error:#}");
+    if let Err(error) = outcome {
+        results.error = format!("{error:#}");
         eprintln!("regent-bench: peer: {error:#}");
     }
-    figures
+    results
 }
 
-// === impl Peer ===
-
 impl Peer {
-    /// Why it does not fit an engine.
-    fn misfit(self, engine: EngineKind) -> Option<&'static str> {
+    /// Why the peer does not support this engine.
+    fn unsupported(self, engine: EngineKind) -> Option<&'static str> {
         match (self, engine) {
             (Self::Patroni, EngineKind::Postgres) => None,
             (Self::Patroni, _) => {
@@ -86,25 +84,23 @@ impl Peer {
     }
 }
 
-// === impl PeerFigures ===
-
-impl PeerFigures {
-    /// Whether it was asked for, could be measured, and was not.
+impl PeerResults {
+    /// Whether the peer supports the engine but its measurement failed.
     pub(crate) fn failed(&self) -> bool {
-        !self.name.is_empty() && !self.missing.is_empty()
+        !self.name.is_empty() && !self.error.is_empty()
     }
 
-    /// What belongs to its rows in the tables.
-    pub(crate) fn lines(&self) -> String {
+    /// The notes printed below the tables.
+    pub(crate) fn notes(&self) -> String {
         if self.name.is_empty() {
-            return format!("peer: none for this engine ({})\n", self.missing);
+            return format!("peer: none for this engine ({})\n", self.error);
         }
-        let Self { name, version, settings, route, missing, report, .. } = self;
-        let missing = if missing.is_empty() { String::new() } else { format!("{name}: not all could be measured: {missing}\n") };
-        format!("{missing}{name}: {version}; {settings}; {route}\n{name}: {}\n", report.summary())
+        let Self { name, version, settings, route, error, report, .. } = self;
+        let error = if error.is_empty() { String::new() } else { format!("{name}: not all could be measured: {error}\n") };
+        format!("{error}{name}: {version}; {settings}; {route}\n{name}: {}\n", report.summary())
     }
 
-    fn cost(&mut self, footprint: Vec<Footprint>) {
+    fn add_footprint(&mut self, footprint: Vec<Footprint>) {
         for process in footprint {
             self.memory.insert(process.process.clone(), process.private_mb);
             self.idle_cpu.insert(process.process, process.cpu_percent);
@@ -117,19 +113,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_engine_without_a_peer_is_said_with_the_reason_and_is_no_failure() {
+    fn unsupported_engine_has_reason_and_is_not_a_failure() {
         for engine in [EngineKind::Mysql, EngineKind::Mariadb] {
-            let reason = Peer::Patroni.misfit(engine).expect("no peer");
-            let figures = PeerFigures { missing: reason.to_owned(), ..PeerFigures::default() };
-            assert!(!figures.failed());
+            let reason = Peer::Patroni.unsupported(engine).expect("no peer");
+            let results = PeerResults { error: reason.to_owned(), ..PeerResults::default() };
+            assert!(!results.failed());
         }
-        assert_eq!(Peer::Patroni.misfit(EngineKind::Postgres), None);
+        assert_eq!(Peer::Patroni.unsupported(EngineKind::Postgres), None);
     }
 
     #[test]
-    fn the_figures_of_a_peer_stand_at_its_top_level() {
-        let figures = PeerFigures { name: "patroni".to_owned(), ..PeerFigures::default() };
-        let json = serde_json::to_value(&figures).expect("encoded");
+    fn peer_report_is_flattened_in_json() {
+        let results = PeerResults { name: "patroni".to_owned(), ..PeerResults::default() };
+        let json = serde_json::to_value(&results).expect("encoded");
         for key in ["name", "version", "events", "gap_ms", "memory", "idle_cpu", "lost", "double_writers", "stuck"] {
             assert!(json.get(key).is_some(), "{key} is missing in {json}");
         }

@@ -1,88 +1,99 @@
-//! The run: faults by turns, so that a busy minute of the machine meets all of them.
+//! The failover benchmark. Faults run in rotation, so that a busy period of the machine affects all of them.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use regent_chaos::report::{Conditions, Report, write_json};
-use regent_chaos::suite::{Fault, SWITCHOVER, Shape, Stage, fault};
+use regent_chaos::suite::{Fault, SWITCHOVER, Testbed, TestbedSpec, fault};
 use regent_chaos::workload::install_logging;
 use regent_core::settings::Durability;
 
-use crate::figures::Figures;
-use crate::{Options, floor, footprint, peer};
+use crate::results::Results;
+use crate::{Options, baseline, footprint, peer};
 
 /// Measures everything, prints it, and writes the report.
-pub(crate) async fn run(options: &Options) -> Result<Figures> {
+pub(crate) async fn run(options: &Options) -> Result<Results> {
     install_logging();
-    let mut figures = Figures::default();
-    let conditions = Conditions::here();
-    figures.report = Report { engine: options.engine.to_string(), conditions, ..Report::default() };
+    let mut results = Results::default();
+    let conditions = Conditions::detect();
+    results.report = Report { engine: options.engine.to_string(), conditions, ..Report::default() };
     if !options.floor_only && !options.peer_only {
-        // What was measured until then is not to be lost; that not all was, is a failure.
-        if let Err(error) = clusters(options, &mut figures).await {
-            figures.report.count_error(&error);
+        // On an error, keep the partial results but fail the run.
+        if let Err(error) = measure_regent(options, &mut results).await {
+            results.report.count_error(&error);
             eprintln!("regent-bench: {error:#}");
         }
     }
     if !options.peer_only {
         println!("{}: servers without agents", options.engine);
-        match Box::pin(floor::measure(options)).await {
-            Ok(floors) => (figures.floor_ms, figures.floor_switchover_ms) = (Some(floors.kill), Some(floors.switchover)),
-            Err(error) => figures.floor_missing = format!("{error:#}"),
+        match Box::pin(baseline::measure(options)).await {
+            Ok(gaps) => (results.baseline_ms, results.baseline_switchover_ms) = (Some(gaps.kill), Some(gaps.switchover)),
+            Err(error) => results.baseline_error = format!("{error:#}"),
         }
     }
     if let Some(peer) = options.peer {
-        figures.peer = Some(Box::pin(peer::measure(options, peer)).await);
+        results.peer = Some(Box::pin(peer::measure(options, peer)).await);
     }
-    figures.collect_phases();
-    println!("\n{}", figures.tables());
+    results.collect_phases();
+    println!("\n{}", results.tables());
     if let Some(path) = &options.report {
-        write_json(&figures, path)?;
+        write_json(&results, path)?;
     }
-    Ok(figures)
+    Ok(results)
 }
 
-/// Everything that needs agents.
-async fn clusters(options: &Options, figures: &mut Figures) -> Result<()> {
+/// Runs all measurements that need agents.
+async fn measure_regent(options: &Options, results: &mut Results) -> Result<()> {
     let named = |name: &str| fault(name).with_context(|| format!("find the fault '{name}'"));
     let sync = [named("server killed")?, named("agent and server killed")?, &SWITCHOVER];
 
     println!("{}: cluster in sync mode", options.engine);
-    let stage = Box::pin(Stage::build(shape(options, Durability::Sync), options.seed)).await?;
-    figures.report.conditions = stage.conditions().await;
+    let testbed = Box::pin(Testbed::build(spec(options, Durability::Sync), options.seed)).await?;
+    results.report.conditions = testbed.conditions().await;
     println!("idle for {} s", options.idle_seconds);
-    figures.footprint = footprint::measure(stage.cluster(), Duration::from_secs(options.idle_seconds)).await?;
-    figures.member_cost = footprint::MemberCost::highest(&figures.footprint);
-    measure(options, stage, &sync, &mut figures.report).await?;
+    results.footprint = footprint::measure(testbed.cluster(), Duration::from_secs(options.idle_seconds)).await?;
+    results.member_cost = footprint::MemberCost::highest(&results.footprint);
+    measure(options, testbed, &sync, &mut results.report).await?;
 
     println!("{}: cluster in async mode", options.engine);
-    let stage = Box::pin(Stage::build(shape(options, Durability::Async), options.seed)).await?;
-    measure(options, stage, &[named("async: agent and server killed")?], &mut figures.report).await
+    let testbed = Box::pin(Testbed::build(spec(options, Durability::Async), options.seed)).await?;
+    measure(options, testbed, &[named("async: agent and server killed")?], &mut results.report).await
 }
 
-fn shape(options: &Options, durability: Durability) -> Shape {
+fn spec(options: &Options, durability: Durability) -> TestbedSpec {
     let Options { engine, profile, clients, keep, .. } = *options;
-    let at_work = std::time::Duration::from_secs(regent_chaos::suite::AT_WORK);
-    Shape { engine, profile, durability, namespaces: false, power: false, clients, at_work, rate: 0, max_backlog_ms: 0, keep }
+    let warm_up = std::time::Duration::from_secs(regent_chaos::suite::WARM_UP_S);
+    TestbedSpec {
+        engine,
+        profile,
+        durability,
+        namespaces: false,
+        power: false,
+        clients,
+        warm_up,
+        rate: 0,
+        max_backlog_ms: 0,
+        keep,
+    }
 }
 
-/// All faults by turns. A fault that fails is in the report; the cluster is given up then.
-async fn measure(options: &Options, mut stage: Stage, faults: &[&Fault], report: &mut Report) -> Result<()> {
-    let shape = stage.shape().clone();
+/// Runs the faults in rotation. A failed fault is reported, and the cluster is then replaced.
+async fn measure(options: &Options, mut testbed: Testbed, faults: &[&Fault], report: &mut Report) -> Result<()> {
+    let spec = testbed.spec().clone();
     for round in 1..=options.rounds {
         for fault in faults {
-            let played = Box::pin(stage.play(fault, report)).await;
+            let result = Box::pin(testbed.run_fault(fault, report)).await;
             if let Some(event) = report.events.last() {
-                let (kind, gap, back) = (&event.kind, event.gap_ms, &event.rejoin);
-                let whole_s = event.healthy_again_ms.unwrap_or_default() / 1000.0;
-                println!("{round:>4}  {kind:<32} {gap:>8.1} ms  whole after {whole_s:>4.1} s, by {back}  {}", event.verdict);
+                let (kind, gap, rejoin) = (&event.kind, event.gap_ms, &event.rejoin);
+                let healthy_s = event.healthy_again_ms.unwrap_or_default() / 1000.0;
+                println!("{round:>4}  {kind:<32} {gap:>8.1} ms  whole after {healthy_s:>4.1} s, by {rejoin}  {}", event.verdict);
             }
-            if let Err(error) = played {
-                eprintln!("{error:#}\n{}", stage.story().await);
-                stage.end(report).await?;
-                stage = Box::pin(Stage::build(shape.clone(), options.seed + u64::from(round))).await?;
+            if let Err(error) = result {
+                eprintln!("{error:#}\n{}", testbed.diagnostics().await);
+                testbed.shut_down(report).await?;
+                testbed = Box::pin(Testbed::build(spec.clone(), options.seed + u64::from(round))).await?;
             }
         }
     }
-    stage.end(report).await
+    testbed.shut_down(report).await
 }

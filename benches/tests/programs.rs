@@ -1,12 +1,12 @@
-//! The program itself, as people start it.
+//! Command-line tests of `regent-bench`.
 
 use std::process::Command;
 
 #[test]
-fn a_benchmark_whose_programs_are_missing_names_them_and_how_to_get_them() {
+fn missing_binary_is_reported_with_install_hint() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_regent-bench"));
     let output = command.args(["load", "--engine", "mysql"]).env("PATH", "/nowhere").output().expect("it starts");
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(!output.status.success(), "{said}");
-    assert!(said.contains("no `haproxy` on PATH: `make load` installs it"), "{said}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(!output.status.success(), "{stdout}");
+    assert!(stdout.contains("no `haproxy` on PATH: `make load` installs it"), "{stdout}");
 }

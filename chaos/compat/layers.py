@@ -31,7 +31,7 @@ FEATURES = [
     "dump restore",
     "upgrade",
     "archiver",
-    "lib",
+    "compat lib",
 ]
 
 

@@ -145,8 +145,16 @@ class Libraries:
                 if index < len(path) - 1:
                     named = [each for each in named if each.children] or named
                 named = named or [crate for crate in self.root.children if index == 0 and crate.name == name]
+                named = named or [child for each in found for child in self.reexported(each, name)]
                 found = [item for child in named for item in self.definitions(child)]
         return found
+
+    def reexported(self, module: Item, name: str) -> Iterator[Item]:
+        """The items of this name that `module` gets through `pub use …::*`."""
+        for glob in module.children:
+            if glob.name == "*" and glob.is_public and glob.target and name not in glob.target:
+                for source in self.resolve(module, glob.target[:-1]):
+                    yield from [child for child in source.children if child.name == name] or self.reexported(source, name)
 
     def definitions(self, item: Item) -> list[Item]:
         return (self.resolve(item.parent, item.target, item) if item.target and item.parent else []) or [item]

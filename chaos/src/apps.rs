@@ -47,17 +47,17 @@ pub async fn run(options: &Options) -> Result<Verdict> {
     if !rustix::process::geteuid().is_root() {
         return Ok(Verdict::Skipped("the network namespaces of this scenario need root".into()));
     }
-    let programs = client::install(&options.clients())?;
+    let clients_dir = client::install(&options.clients())?;
     let scratch = Scratch::new()?;
     if options.kubernetes {
         let kubernetes = Kubernetes::find(options.engine).await?;
-        return run_on(&kubernetes, options, &programs, &scratch).await;
+        return run_on(&kubernetes, options, &clients_dir, &scratch).await;
     }
     let hosts = Hosts::start(options, &scratch).await?;
-    run_on(&hosts, options, &programs, &scratch).await
+    run_on(&hosts, options, &clients_dir, &scratch).await
 }
 
-async fn run_on<P: Platform>(platform: &P, options: &Options, programs: &Path, scratch: &Scratch) -> Result<Verdict> {
+async fn run_on<P: Platform>(platform: &P, options: &Options, clients_dir: &Path, scratch: &Scratch) -> Result<Verdict> {
     let view = platform.wait_healthy().await?;
     let targets = platform.targets().await?;
     Table::open(&targets, &view).await?.recreate().await?;
@@ -65,15 +65,15 @@ async fn run_on<P: Platform>(platform: &P, options: &Options, programs: &Path, s
     println!("{} with a lease of {} ms", conditions.server, conditions.lease_ms);
 
     let mut rounds = Vec::new();
-    let played = play(platform, options, Launcher::new(programs, scratch, &targets), &mut rounds).await;
-    let played = Verdict::of(played);
+    let outcome = run_rounds(platform, options, Launcher::new(clients_dir, scratch, &targets), &mut rounds).await;
+    let outcome = Verdict::of(outcome);
     // The rows are checked after a failed round too, so that a timeout cannot hide a lost write.
     let report = match check_rows(platform, &rounds).await {
         Ok(report) => report,
-        Err(error) => return Ok(Verdict::Failed(format!("cannot check the rows: {error:#} (rounds: {played})"))),
+        Err(error) => return Ok(Verdict::Failed(format!("cannot check the rows: {error:#} (rounds: {outcome})"))),
     };
     println!("{report}");
-    let mut checks = vec![("every pool recovers", played), ("no acknowledged write is lost", report.data_verdict())];
+    let mut checks = vec![("every pool recovers", outcome), ("no acknowledged write is lost", report.data_verdict())];
     if !options.no_time_limits {
         checks.push(("a switchover answers every commit", report.commit_verdict()));
         checks.push(("recovery is in time", report.recovery_verdict(P::SERVICE_DELAY)));
@@ -96,16 +96,21 @@ async fn run_on<P: Platform>(platform: &P, options: &Options, programs: &Path, s
     Ok(verdict)
 }
 
-async fn play(platform: &impl Platform, options: &Options, mut launcher: Launcher<'_>, rounds: &mut Vec<Round>) -> Result<()> {
+async fn run_rounds(
+    platform: &impl Platform,
+    options: &Options,
+    mut launcher: Launcher<'_>,
+    rounds: &mut Vec<Round>,
+) -> Result<()> {
     let endpoints = platform.endpoints();
     for endpoints in endpoints.chunks(if options.concurrent { endpoints.len() } else { 1 }) {
-        play_through(endpoints, platform, options, &mut launcher, rounds).await?;
+        run_via(endpoints, platform, options, &mut launcher, rounds).await?;
     }
     Ok(())
 }
 
 /// Driver timeouts could hide a session that Regent fails to close. Only node loss runs with them, in pools of its own.
-async fn play_through(
+async fn run_via(
     endpoints: &[(Route, SocketAddr)],
     platform: &impl Platform,
     options: &Options,
@@ -121,7 +126,7 @@ async fn play_through(
         pool::wait_steady(&mut pools, DEADLINE).await.context("start the clients")?;
         for number in 1..=options.rounds {
             for fault in &faults {
-                let (round, result) = Round::play(*fault, number, platform, &mut pools).await;
+                let (round, result) = Round::run(*fault, number, platform, &mut pools).await;
                 println!("{round}");
                 rounds.push(round);
                 result.with_context(|| format!("{fault}, round {number}"))?;
@@ -151,6 +156,6 @@ async fn conditions(platform: &impl Platform, targets: &Targets) -> Conditions {
     Conditions {
         server: server_version(targets).await.unwrap_or_default(),
         members: targets.members.len(),
-        ..Conditions::here().with(platform.settings(), load, 0)
+        ..Conditions::detect().with_run(platform.settings(), load, 0)
     }
 }

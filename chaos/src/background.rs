@@ -1,7 +1,7 @@
-//! A cluster that goes on when the program that started it ends: `up` and `down`.
+//! `up` and `down`: a cluster that outlives the command that started it.
 //!
 //! ```text
-//!   up ──► hold (a process of its own: owns the cluster, plays the kubelet) ──► state file
+//!   up ──► hold (a separate process that owns the cluster and restarts its processes) ──► state file
 //!   down ──► SIGTERM to hold, which removes everything ──► state file gone
 //! ```
 
@@ -16,18 +16,15 @@ use regent_core::view::ClusterView;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Cluster, Source, interrupted, runtime_dir};
+use crate::cluster::{Binaries, Cluster, interrupted, runtime_dir};
 use crate::ensure_in_time;
 use crate::options::ClusterOptions;
 
-/// Longest time until a new cluster is healthy.
-const HEALTH: Duration = Duration::from_secs(180);
-/// Longest time until everything is removed.
-const END: Duration = Duration::from_secs(180);
-/// Pause between two looks at the state file.
-const POLL: Duration = Duration::from_millis(100);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(180);
+const STOP_TIMEOUT: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What `down` and a second `up` need to know.
+/// Content of the state file, read by `down` and by a second `up`.
 #[derive(Debug, Serialize, Deserialize)]
 struct State {
     pid: i32,
@@ -35,33 +32,30 @@ struct State {
     hints: String,
 }
 
-/// Starts a cluster in the background and tells what to try.
-///
-/// # Errors
-/// When one runs already, or the new one does not become healthy.
+/// Starts a cluster in the background and prints example commands. Fails if one is already running.
 pub async fn up(options: &ClusterOptions) -> Result<()> {
-    if let Some(state) = running() {
+    if let Some(state) = live_state() {
         bail!("a cluster runs already; `make down` ends it\n{}", state.hints);
     }
-    // Here and not in the background, so that its progress is seen.
-    let source = options.source()?;
+    // Build the root file system in the foreground, so that the user sees the progress.
+    let source = options.binaries()?;
     let mut child = spawn_holder(options, &source)?;
     println!("Starting {} members of {}; log: {}", options.members, options.engine, log_file().display());
-    let started = tokio::select! {
-        started = started(&mut child) => started,
+    let result = tokio::select! {
+        result = wait_started(&mut child) => result,
         signal = interrupted() => signal.and_then(|()| bail!("interrupted: the cluster is ended")),
     };
-    if started.is_err() {
-        end(&mut child).await?;
+    if result.is_err() {
+        stop_holder(&mut child).await?;
     }
-    started
+    result
 }
 
 /// Waits until the background process has a healthy cluster.
-async fn started(child: &mut Child) -> Result<()> {
-    let until = Instant::now() + HEALTH + END;
+async fn wait_started(child: &mut Child) -> Result<()> {
+    let deadline = Instant::now() + HEALTH_TIMEOUT + STOP_TIMEOUT;
     loop {
-        if let Some(state) = running() {
+        if let Some(state) = live_state() {
             println!("{}", state.hints);
             return Ok(());
         }
@@ -69,55 +63,53 @@ async fn started(child: &mut Child) -> Result<()> {
             eprintln!("{}", fs::read_to_string(log_file()).unwrap_or_default());
             bail!("the cluster did not start ({status})");
         }
-        ensure_in_time!(Instant::now() < until, "the cluster is not healthy after {HEALTH:?}; see {}", log_file().display());
-        tokio::time::sleep(POLL).await;
+        ensure_in_time!(
+            Instant::now() < deadline,
+            "the cluster is not healthy after {HEALTH_TIMEOUT:?}; see {}",
+            log_file().display()
+        );
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Ends a background process whose cluster nobody will use, and waits until everything is removed.
-async fn end(child: &mut Child) -> Result<()> {
-    let until = Instant::now() + END;
+/// Stops the background process after a failed start, and waits for its cleanup.
+async fn stop_holder(child: &mut Child) -> Result<()> {
+    let deadline = Instant::now() + STOP_TIMEOUT;
     while child.try_wait().context("look at the background process")?.is_none() {
-        ensure_in_time!(Instant::now() < until, "the background process {} has not ended after {END:?}", child.id());
+        ensure_in_time!(Instant::now() < deadline, "the background process {} has not ended after {STOP_TIMEOUT:?}", child.id());
         if let Some(pid) = i32::try_from(child.id()).ok().and_then(Pid::from_raw) {
-            // It may not have begun to listen when the first one came.
+            // The signal is repeated, because the first one may arrive before the handler is installed.
             kill_process(pid, Signal::TERM).context("end the background process")?;
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// Owns the background cluster until a signal ends it.
-///
-/// # Errors
-/// When the cluster does not become healthy.
 pub async fn hold(options: &ClusterOptions) -> Result<()> {
     let cluster = options.builder()?.start().await.context("start the cluster")?;
-    let view = match cluster.wait_healthy(HEALTH).await {
+    let view = match cluster.wait_healthy(HEALTH_TIMEOUT).await {
         Ok(view) => view,
         Err(error) => {
-            eprintln!("{}", cluster.tails(30));
+            eprintln!("{}", cluster.log_tails(30));
             return Err(error);
         }
     };
     let pid = i32::try_from(std::process::id()).context("name this process")?;
     let state = State { pid, hints: hints(&cluster, &view)? };
-    let (path, part) = (state_file(), state_file().with_extension("part"));
-    fs::write(&part, serde_json::to_vec(&state)?).context("write the state file")?;
-    fs::rename(&part, &path).context("publish the state file")?;
+    let (path, temp) = (state_file(), state_file().with_extension("part"));
+    fs::write(&temp, serde_json::to_vec(&state)?).context("write the state file")?;
+    fs::rename(&temp, &path).context("publish the state file")?;
     // The signal thread ends this process and removes the cluster.
     std::future::pending::<()>().await;
     drop(cluster);
     Ok(())
 }
 
-/// Ends the background cluster and waits until everything is removed.
-///
-/// # Errors
-/// When it does not end.
+/// Stops the background cluster and waits until everything is removed.
 pub async fn down() -> Result<()> {
-    let Some(state) = running() else {
+    let Some(state) = live_state() else {
         println!("No cluster runs in the background; `make up` starts one.");
         let _stale = fs::remove_file(state_file());
         return Ok(());
@@ -125,39 +117,39 @@ pub async fn down() -> Result<()> {
     let pid = Pid::from_raw(state.pid).context("read the state file")?;
     let holder = pidfd_open(pid, PidfdFlags::empty()).context("find the background process")?;
     pidfd_send_signal(&holder, Signal::TERM).context("end the background process")?;
-    let until = Instant::now() + END;
+    let deadline = Instant::now() + STOP_TIMEOUT;
     while is_holder(state.pid) {
-        ensure_in_time!(Instant::now() < until, "the background process {} has not ended after {END:?}", state.pid);
-        tokio::time::sleep(POLL).await;
+        ensure_in_time!(Instant::now() < deadline, "the background process {} has not ended after {STOP_TIMEOUT:?}", state.pid);
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     fs::remove_file(state_file()).context("remove the state file")?;
     println!("The cluster is gone, with its data. `make up` starts another, `make demo` shows failovers.");
     Ok(())
 }
 
-fn spawn_holder(options: &ClusterOptions, source: &Source) -> Result<Child> {
+fn spawn_holder(options: &ClusterOptions, source: &Binaries) -> Result<Child> {
     let _stale = fs::remove_file(state_file());
     fs::create_dir_all(runtime_dir()).context("make the runtime directory")?;
     let log = fs::File::create(log_file()).context("make the log of the background process")?;
     let mut command = Command::new(std::env::current_exe().context("find this program")?);
     command.arg("hold").args(options.to_args());
-    if let Source::Rootfs(root) = source {
+    if let Binaries::Rootfs(root) = source {
         command.env("REGENT_ROOTFS", root);
     }
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-    // Ctrl-C in the terminal is not for the background.
+    // A separate process group keeps Ctrl-C in the terminal from reaching it.
     command.process_group(0).spawn().context("start the background process")
 }
 
-/// The state of a cluster that really runs.
-fn running() -> Option<State> {
+/// Reads the state file. `None` if it is missing or its process has exited.
+fn live_state() -> Option<State> {
     let state: State = serde_json::from_slice(&fs::read(state_file()).ok()?).ok()?;
     is_holder(state.pid).then_some(state)
 }
 
 fn is_holder(pid: i32) -> bool {
-    let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    line.split(|byte| *byte == 0).nth(1) == Some(b"hold")
+    let cmdline = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    cmdline.split(|byte| *byte == 0).nth(1) == Some(b"hold")
 }
 
 fn state_file() -> PathBuf {
@@ -168,26 +160,27 @@ fn log_file() -> PathBuf {
     runtime_dir().join("up.log")
 }
 
-/// What a person may want to try.
+/// Example commands for the user.
 fn hints(cluster: &Cluster, view: &ClusterView) -> Result<String> {
     let first = cluster.databases().next().context("find a member with a database")?;
     let (host, port) = (first.host, first.ports.read_write);
-    let password = cluster.base().join("secrets/app");
-    let inside = if let Source::Rootfs(root) = cluster.source() { format!("chroot {} ", root.display()) } else { String::new() };
+    let password = cluster.base_dir().join("secrets/app");
+    let chroot =
+        if let Binaries::Rootfs(root) = cluster.binaries() { format!("chroot {} ", root.display()) } else { String::new() };
     let client = match cluster.engine().as_str() {
         "postgres" => format!(
-            "PGPASSWORD=$(cat {}) {inside}{} \"host={host} port={port} user=app dbname=app\"",
+            "PGPASSWORD=$(cat {}) {chroot}{} \"host={host} port={port} user=app dbname=app\"",
             password.display(),
-            psql(cluster.source()),
+            psql(cluster.binaries()),
         ),
-        engine => format!("MYSQL_PWD=$(cat {}) {inside}{engine} -h {host} -P {port} -u app app", password.display()),
+        engine => format!("MYSQL_PWD=$(cat {}) {chroot}{engine} -h {host} -P {port} -u app app", password.display()),
     };
     let ctl = std::env::current_exe().context("find this program")?.with_file_name("regentctl");
     let ctl = format!("{} --address {} --token-file {}", ctl.display(), first.api_address(), cluster.token_file().display());
     let primary = view.primary.context("find the primary")?;
     let primary = *cluster.server_pids(primary)?.first().context("find the primary's server")?;
     let lines = [
-        format!("{} runs with {} members in {}", cluster.engine(), cluster.members().len(), cluster.base().display()),
+        format!("{} runs with {} members in {}", cluster.engine(), cluster.members().len(), cluster.base_dir().display()),
         String::new(),
         format!("  see it        {ctl} list"),
         format!("                curl -s http://{}/cluster", first.api_address()),
@@ -195,15 +188,15 @@ fn hints(cluster: &Cluster, view: &ClusterView) -> Result<String> {
         format!("  switch over   {ctl} switchover"),
         format!("  write to it   {client}"),
         format!("  break it      kill -9 {primary}"),
-        format!("  its logs      tail -f {}/logs/*.log", cluster.base().display()),
+        format!("  its logs      tail -f {}/logs/*.log", cluster.base_dir().display()),
         "  end it        make down".to_owned(),
     ];
     Ok(lines.join("\n"))
 }
 
-/// Debian's psql is a script in Perl that the root file system does not have.
-fn psql(source: &Source) -> String {
-    let Source::Rootfs(root) = source else { return "psql".into() };
+/// Finds the real binary. Debian's `psql` is a Perl wrapper, which cannot run in the root file system.
+fn psql(source: &Binaries) -> String {
+    let Binaries::Rootfs(root) = source else { return "psql".into() };
     let dirs = fs::read_dir(root.join("usr/lib/postgresql")).into_iter().flatten().flatten();
     let found = dirs.map(|entry| entry.path().join("bin/psql")).find(|path| path.is_file());
     let found = found.and_then(|path| Some(Path::new("/").join(path.strip_prefix(root).ok()?)));

@@ -1,16 +1,16 @@
-//! Judges an ack record against what the servers hold. No I/O here but the reading of the record's iterator: the same code
-//! judges fabricated records in the tests, which must be caught.
+//! Checks an ack record against the servers' rows. It does no I/O except through the record's iterator, so tests can feed it
+//! fabricated violations.
 //!
 //! ```text
 //!   outcomes  + ids on each member ──► presence: lost, phantom, duplicate
-//!   attempts  + appointments       ──► oracle:   double writers, stale acknowledgements
-//!   acks      + instant of a fault ──► trace:    gap
+//!   attempts  + promotions         ──► oracle:   double writers, stale acknowledgements
+//!   acks      + time of a fault    ──► gaps:     write outages
 //! ```
 
+mod gaps;
 mod oracle;
 mod presence;
-mod trace;
 
-pub use oracle::{Appointments, Conflict, Oracle};
+pub use gaps::{Gap, largest_gap, largest_gap_where};
+pub use oracle::{Conflict, Oracle, Promotions};
 pub use presence::{MemberCheck, Presence};
-pub use trace::{Gap, largest_gap, worst_gap};

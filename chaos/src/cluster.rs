@@ -2,35 +2,35 @@
 //!
 //! ```text
 //!   base directory                       per member
-//!   ├── bin/      the agent's program    m1-supervisor ── database server   (own mount namespace, chroot)
-//!   ├── secrets/  passwords, token       m1-agent                           (own network namespace, if asked for)
-//!   ├── tls/      one CA for the run     each kept alive by a `Keeper`, as the kubelet would
-//!   ├── logs/     one file a process
+//!   ├── bin/      the regent binary      m1-supervisor ── database server   (own mount namespace, chroot)
+//!   ├── secrets/  passwords, token       m1-agent                           (optionally own network namespace)
+//!   ├── tls/      one CA for the run     each kept alive by a `Restarter`, as the kubelet would
+//!   ├── logs/     one file per process
 //!   └── m1/       agent/ db/ run/
 //! ```
 //!
-//! What a run starts it also ends: on drop, on SIGINT and SIGTERM, after a panic; what a SIGKILLed run left behind the next
-//! run finds by its slot and removes.
+//! A run stops everything it started: on drop, on SIGINT and SIGTERM, and after a panic. After a SIGKILL, the next run that takes
+//! the slot cleans up.
 
+mod binaries;
 mod builder;
 mod checkpoint;
+mod chroot;
 mod cleanup;
 mod command;
 mod disk;
 mod faults;
 mod files;
 mod health;
-mod keeper;
 mod layout;
 mod nat;
 mod network;
 mod observe;
 mod processes;
+mod restarter;
 mod scratch;
 mod slot;
-mod source;
 mod upgrade;
-mod world;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,50 +40,45 @@ use anyhow::{Context, Result, anyhow};
 use regent_core::settings::Durability;
 use regent_core::{EngineKind, MemberId, Settings};
 
-pub(crate) use builder::regent_program;
+pub use binaries::Binaries;
+pub(crate) use builder::regent_binary;
 pub use builder::{Builder, Profile};
-pub(crate) use command::run_shown;
-pub use faults::{CrashLoop, Direction, Killed, Part};
-pub(crate) use health::missing;
-pub use health::missing_for_health;
+pub(crate) use command::run_verbose;
+pub use faults::{Component, CrashLoop, Direction, Killed};
+pub use health::health_problem;
+pub(crate) use health::view_problem;
 pub use layout::{Isolation, Member, Ports};
 pub(crate) use nat::Nat;
 pub use observe::member_of;
 pub(crate) use observe::{get_at, get_over};
 pub use scratch::Scratch;
 pub use slot::runtime_dir;
-pub use source::Source;
 
 pub(crate) use cleanup::interrupted;
 
 use cleanup::Teardown;
-use keeper::Keeper;
 use layout::Layout;
+use restarter::Restarter;
 
 use crate::verdict::{Verdict, worst};
 
-/// A running cluster. Dropping it ends everything that it started and removes its files, unless they are to be kept.
+/// A running cluster. Dropping it stops all its processes and removes its files, unless they are to be kept.
 pub struct Cluster {
     layout: Layout,
     settings: Settings,
-    source: Source,
+    binaries: Binaries,
     application: Account,
     regent: PathBuf,
     teardown: Arc<Teardown>,
 }
 
-/// An account of the database.
+/// A database account.
 #[derive(Clone)]
 pub struct Account {
-    /// Its name.
     pub user: String,
-    /// Its password.
     pub password: String,
-    /// Its database.
     pub database: String,
 }
-
-// === impl Cluster ===
 
 impl Cluster {
     /// A cluster of three members; see [`Builder`] for what can be changed.
@@ -92,7 +87,6 @@ impl Cluster {
         Builder::new(engine)
     }
 
-    /// The kind of its servers.
     #[must_use]
     pub fn engine(&self) -> EngineKind {
         self.layout.engine
@@ -104,19 +98,17 @@ impl Cluster {
         &self.settings
     }
 
-    /// Whether commits were asked to wait for replicas.
     #[must_use]
     pub fn durability(&self) -> Durability {
         self.settings.durability
     }
 
-    /// Where its servers' programs come from.
     #[must_use]
-    pub fn source(&self) -> &Source {
-        &self.source
+    pub fn binaries(&self) -> &Binaries {
+        &self.binaries
     }
 
-    /// All members, by id.
+    /// All members, ordered by ID.
     #[must_use]
     pub fn members(&self) -> &[Member] {
         &self.layout.members
@@ -127,10 +119,6 @@ impl Cluster {
         self.layout.members.iter().filter(|member| !member.witness)
     }
 
-    /// One member.
-    ///
-    /// # Errors
-    /// When the cluster has no such member.
     pub fn member(&self, id: MemberId) -> Result<&Member> {
         self.layout.members.iter().find(|member| member.id == id).ok_or_else(|| anyhow!("the cluster has no member {id}"))
     }
@@ -153,13 +141,13 @@ impl Cluster {
         self.databases().map(Member::read_only_address).collect()
     }
 
-    /// The directory of everything that belongs to the cluster.
+    /// The directory that contains all files of the cluster.
     #[must_use]
-    pub fn base(&self) -> &Path {
-        &self.layout.base
+    pub fn base_dir(&self) -> &Path {
+        &self.layout.base_dir
     }
 
-    /// The file with the token for changing calls of the API.
+    /// The file with the token for mutating API calls.
     #[must_use]
     pub fn token_file(&self) -> PathBuf {
         self.layout.token_file()
@@ -171,81 +159,67 @@ impl Cluster {
         self.layout.tls_dir()
     }
 
-    /// The settings file of one member.
-    ///
-    /// # Errors
-    /// When the cluster has no such member.
-    pub fn settings_file(&self, id: MemberId) -> Result<PathBuf> {
-        Ok(self.layout.settings_file(self.member(id)?))
+    pub fn config_file(&self, id: MemberId) -> Result<PathBuf> {
+        Ok(self.layout.config_file(self.member(id)?))
     }
 
-    /// The data directory of one member's server.
-    ///
-    /// # Errors
-    /// When the cluster has no such member.
     pub fn data_dir(&self, id: MemberId) -> Result<PathBuf> {
         Ok(self.layout.data_dir(self.member(id)?))
     }
 
-    /// Log files of all processes, by name.
+    /// Log files of all processes, sorted by name.
     #[must_use]
     pub fn logs(&self) -> Vec<PathBuf> {
         files::logs(&self.layout.log_dir())
     }
 
-    /// Where a program beside the cluster may write what it says, for the same report.
+    /// A log file for a helper process. Failure reports include it.
     pub(crate) fn log_file(&self, name: &str) -> PathBuf {
         self.layout.log_dir().join(format!("{name}.log"))
     }
 
-    /// The last `lines` lines of every log, for a failure's report.
+    /// The last `lines` lines of every log, for a failure report.
     #[must_use]
-    pub fn tails(&self, lines: usize) -> String {
+    pub fn log_tails(&self, lines: usize) -> String {
         files::tails(&self.layout.log_dir(), lines)
     }
 
-    /// Keeps the files when the cluster ends, and tells where they will be.
+    /// Keeps the files at shutdown, which then prints their location.
     pub fn keep_files(&self) {
         self.teardown.keep_files();
     }
 
-    /// Ends everything now and removes the files. Drop does the same; this one reports what could not be removed.
-    ///
-    /// # Errors
-    /// What was left behind.
+    /// Stops all processes and removes the files. Unlike drop, it returns cleanup errors.
     pub async fn shut_down(self) -> Result<()> {
         let teardown = Arc::clone(&self.teardown);
         tokio::task::spawn_blocking(move || teardown.run()).await.context("wait for the teardown")?
     }
 
-    /// Ends it after a scene, and returns the verdict; of one that failed the ends of the logs are printed before they are gone.
-    ///
-    /// # Errors
-    /// What went wrong in the scene, else what was left behind.
-    pub async fn conclude(self, played: Result<()>) -> Result<Verdict> {
-        if played.is_err() {
-            eprintln!("{}", self.tails(40));
+    /// Shuts down after a scenario, and returns its verdict or the cleanup error. After a failure it prints the log tails first.
+    pub async fn conclude(self, result: Result<()>) -> Result<Verdict> {
+        if result.is_err() {
+            eprintln!("{}", self.log_tails(40));
         }
-        let ended = self.shut_down().await;
-        worst(played, ended).map(|()| Verdict::Passed)
+        let shutdown = self.shut_down().await;
+        worst(result, shutdown).map(|()| Verdict::Passed)
     }
 
-    fn agent(&self, id: MemberId) -> Result<&Keeper> {
-        self.keeper(id, "agent")
+    fn agent(&self, id: MemberId) -> Result<&Restarter> {
+        self.restarter(id, "agent")
     }
 
-    fn supervisor(&self, id: MemberId) -> Result<&Keeper> {
-        self.keeper(id, "supervisor")
+    fn supervisor(&self, id: MemberId) -> Result<&Restarter> {
+        self.restarter(id, "supervisor")
     }
 
-    fn keeper(&self, id: MemberId, kind: &str) -> Result<&Keeper> {
+    fn restarter(&self, id: MemberId, kind: &str) -> Result<&Restarter> {
         let name = format!("{}-{kind}", self.member(id)?.name);
-        self.teardown.keepers().iter().find(|keeper| keeper.name() == name).ok_or_else(|| anyhow!("{id} has no {kind}"))
+        self.teardown.restarters().iter().find(|restarter| restarter.name() == name).ok_or_else(|| anyhow!("{id} has no {kind}"))
     }
 
-    /// Longest time in which a failover of this cluster must be over on a loaded machine: for tests' deadlines.
+    /// A timeout for tests that allows for a failover on a loaded machine.
     #[must_use]
-    pub fn patience(&self) -> Duration {
+    pub fn failover_timeout(&self) -> Duration {
         self.settings.lease() * 4 + Duration::from_secs(30)
     }
 }
@@ -253,15 +227,13 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("{}", self.tails(40));
+            eprintln!("{}", self.log_tails(40));
         }
         if let Err(error) = self.teardown.run() {
             eprintln!("regent-chaos: {error:#}");
         }
     }
 }
-
-// === impl Account ===
 
 impl std::fmt::Debug for Account {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -1,8 +1,8 @@
-//! The demo and the soak: three members, a writer that never stops, and a primary that is killed again and again.
+//! The demo and the soak test: three members, a continuous writer, and a primary that is killed repeatedly.
 //!
 //! ```text
-//!   writer ──► routers ──► primary ✗ kill -9      each round: who took over, how long nobody acknowledged,
-//!                          replica ─► primary                 how long until three members were whole again
+//!   writer ──► routers ──► primary ✗ kill -9      each round: the successor, the length of the write outage,
+//!                          replica ─► primary                 and the time until all members are healthy
 //!   at the end: every acknowledged write on every member, and no two members that acknowledged at once
 //! ```
 
@@ -19,66 +19,61 @@ use rand::rngs::StdRng;
 use regent_core::MemberId;
 
 use crate::cluster::Cluster;
-use crate::judge::Judge;
 use crate::options::ClusterOptions;
 use crate::record::Record;
 use crate::report::{Conditions, Report};
 use crate::verdict::Verdict;
+use crate::verifier::Verifier;
 use crate::workload::{Load, Targets, Workload, prepare_table, server_version};
 
 use round::Round;
 
-/// Longest time until three new members are healthy: the first start initialises one database and copies two.
-const FIRST_HEALTH: Duration = Duration::from_secs(180);
-/// Longest time until a former primary is back, a reclone included.
-const HEALTH: Duration = Duration::from_secs(120);
-/// Longest time until every member has applied all it received.
-const CATCH_UP: Duration = Duration::from_secs(60);
+/// The first start initializes one database and clones two.
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(180);
+/// Time for a former primary to rejoin, including a reclone.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time for every member to apply what it has received.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Options of demo and soak.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// The cluster.
     #[command(flatten)]
     pub cluster: ClusterOptions,
-    /// How often the primary is killed.
+    /// Number of times to kill the primary.
     #[arg(long, default_value_t = 5)]
     pub rounds: u32,
-    /// Writes what was found to this file, as JSON.
+    /// Write the results to this JSON file.
     #[arg(long)]
     pub report: Option<PathBuf>,
-    /// Seed of the pauses between the kills; drawn by default.
+    /// Seed for the pauses between kills. Default: random.
     #[arg(long)]
     pub seed: Option<u64>,
 }
 
-/// A running demo.
 struct Demo {
     cluster: Cluster,
     targets: Arc<Targets>,
     record: Arc<Record>,
-    judge: Judge,
+    verifier: Verifier,
     report: Report,
     random: StdRng,
 }
 
-/// Runs the scenario. It passes only if nothing was lost, doubled or stuck.
-///
-/// # Errors
-/// When the cluster cannot be started or asked.
+/// Runs the scenario. It passes only if no write was lost or duplicated and no round timed out.
 pub async fn run(options: Options) -> Result<Verdict> {
     let seed = options.seed.unwrap_or_else(rand::random);
     let mut demo = Demo::start(&options, seed).await?;
     let writers = Workload::start(&demo.targets, &demo.record, Load::light())?;
     println!("A writer sends one row every 2 ms through the routers. Now the primary is killed, {} times.\n", options.rounds);
     for number in 1..=options.rounds {
-        let round = demo.round(number, options.rounds).await;
+        let round = demo.run_round(number, options.rounds).await;
         let stuck = round.is_stuck();
         demo.report.add(round.into_event(), !stuck);
-        demo.judge.count(&mut demo.report);
-        tables::progress(&demo.report, number, options.rounds);
+        demo.verifier.count_writes(&mut demo.report);
+        tables::print_progress(&demo.report, number, options.rounds);
         if stuck {
-            eprintln!("{}", demo.cluster.tails(30));
+            eprintln!("{}", demo.cluster.log_tails(30));
             break;
         }
     }
@@ -86,61 +81,59 @@ pub async fn run(options: Options) -> Result<Verdict> {
     demo.finish(stopped, &options).await
 }
 
-// === impl Demo ===
-
 impl Demo {
     async fn start(options: &Options, seed: u64) -> Result<Self> {
         let engine = options.cluster.engine;
         println!("Starting {} members of {engine} on this machine.", options.cluster.members);
         let cluster = options.cluster.builder()?.start().await.context("start the cluster")?;
-        println!("Files and logs are in {} until the end.", cluster.base().display());
-        let began = Instant::now();
-        let view = match cluster.wait_healthy(FIRST_HEALTH).await {
+        println!("Files and logs are in {} until the end.", cluster.base_dir().display());
+        let started = Instant::now();
+        let view = match cluster.wait_healthy(BOOTSTRAP_TIMEOUT).await {
             Ok(view) => view,
             Err(error) => {
-                eprintln!("{}", cluster.tails(30));
+                eprintln!("{}", cluster.log_tails(30));
                 return Err(error);
             }
         };
         let primary = view.primary.map_or_else(String::new, |id| id.to_string());
-        println!("All members are healthy after {:.1} s; {primary} is the primary.", began.elapsed().as_secs_f64());
+        println!("All members are healthy after {:.1} s; {primary} is the primary.", started.elapsed().as_secs_f64());
         let targets = Arc::new(Targets::of(&cluster)?);
-        prepare_table(&targets, cluster.patience()).await?;
-        let record = Arc::new(Record::create(cluster.base().join("acknowledgements"))?);
-        let mut conditions = Conditions::here().with(cluster.settings(), Load::light(), seed);
+        prepare_table(&targets, cluster.failover_timeout()).await?;
+        let record = Arc::new(Record::create(cluster.base_dir().join("acknowledgements"))?);
+        let mut conditions = Conditions::detect().with_run(cluster.settings(), Load::light(), seed);
         conditions.server = server_version(&targets).await.unwrap_or_default();
         conditions.members = options.cluster.members;
         conditions.isolation = if options.cluster.namespaces { "network namespaces" } else { "one loopback" }.to_owned();
         let report = Report { engine: engine.to_string(), conditions, ..Report::default() };
         let random = StdRng::seed_from_u64(seed);
-        let mut demo = Self { cluster, targets, judge: Judge::new(&record), record, report, random };
-        demo.judge.learn(&view, &mut demo.report);
+        let mut demo = Self { cluster, targets, verifier: Verifier::new(&record), record, report, random };
+        demo.verifier.record_promotions(&view, &mut demo.report);
         Ok(demo)
     }
 
-    async fn round(&mut self, number: u32, of: u32) -> Round {
+    async fn run_round(&mut self, number: u32, total: u32) -> Round {
         let pause = Round::pause(&mut self.random);
         tokio::time::sleep(pause).await;
         let mut round = Round::new(&self.record);
-        let result = round.play(&self.cluster, &self.record, (number, of)).await;
+        let result = round.run(&self.cluster, &self.record, (number, total)).await;
         if let Err(error) = result {
             self.report.count_error(&error);
             round.fail(&error);
         }
         if let Ok(view) = self.cluster.view().await {
-            self.judge.learn(&view, &mut self.report);
+            self.verifier.record_promotions(&view, &mut self.report);
         }
         round
     }
 
-    /// Judges, prints the result and ends the cluster. The report is written however it went.
+    /// Verifies the data, prints the result and stops the cluster. The report is written even after a failure.
     async fn finish(mut self, stopped: Result<()>, options: &Options) -> Result<Verdict> {
-        let judged = match stopped {
-            Ok(()) => self.judge().await,
+        let verified = match stopped {
+            Ok(()) => self.verify().await,
             failed => failed,
         };
-        if judged.is_err() {
-            // Nobody knows whether something is lost: that is no success.
+        if verified.is_err() {
+            // Unverified data may be lost, so this counts as a failure.
             self.report.failed += 1;
         }
         println!("\n{}", tables::rounds(&self.report));
@@ -154,22 +147,22 @@ impl Demo {
             println!("The report is in {}.", path.display());
             Ok(())
         });
-        let ended = self.cluster.shut_down().await;
-        let steps = [judged.context("judge what was written"), written, ended];
+        let shutdown = self.cluster.shut_down().await;
+        let steps = [verified.context("judge what was written"), written, shutdown];
         Ok(steps.map(Verdict::of).into_iter().fold(report.verdict(), Verdict::and))
     }
 
-    /// Compares every member with what the writer was told.
-    async fn judge(&mut self) -> Result<()> {
-        self.judge.count(&mut self.report);
+    /// Compares every member's rows with the acknowledged writes.
+    async fn verify(&mut self) -> Result<()> {
+        self.verifier.count_writes(&mut self.report);
         println!("\nThe writer has stopped. Comparing {} acknowledged writes with every member.", self.report.acknowledged);
-        self.judge.find_writers(self.record.attempts()?.collect::<Result<_, _>>()?, &mut self.report);
+        self.verifier.check_single_writer(self.record.attempts()?.collect::<Result<_, _>>()?, &mut self.report);
         let members: Vec<u64> = if self.report.stuck + self.report.failed == 0 {
             self.cluster.databases().map(|member| member.id.0).collect()
         } else {
-            // A stuck cluster is judged by whoever serves, if anybody does.
+            // After a failed round, only the serving primary is checked, if there is one.
             self.cluster.primary().await.map(|MemberId(id)| vec![id]).unwrap_or_default()
         };
-        self.judge.compare(&self.targets, &members, CATCH_UP, &mut self.report).await
+        self.verifier.compare(&self.targets, &members, CATCH_UP_TIMEOUT, &mut self.report).await
     }
 }

@@ -1,4 +1,4 @@
-//! Chaos on a Kubernetes: a writer behind the primary's Service, and a primary that is lost in one way after the other.
+//! Chaos tests on Kubernetes: a writer uses the primary Service while the primary suffers one fault after another.
 //!
 //! ```text
 //!   writer ──► ClusterIP of <cluster>-primary ──► pod of the primary ✗ process, container, pod, node, API server …
@@ -7,26 +7,26 @@
 //! ```
 
 mod addresses;
+mod apply;
 mod apps;
-mod arrivals;
 mod consent;
 mod controllers;
 mod demo;
+mod endpoint_slice;
 mod fault;
-mod figures;
+mod injection;
 mod kubectl;
 mod login;
-mod made;
 mod memory;
+mod metrics;
 mod node_shell;
+mod power;
 mod processes;
 mod proxy;
 mod round;
-mod setting;
-mod slice;
-mod strike;
-mod switch;
-mod wish;
+mod service_probe;
+mod spec_change;
+mod testbed;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub(crate) use apps::Kubernetes;
 pub use demo::run;
 pub use fault::{Fault, Faults};
 
-/// Options of chaos on a Kubernetes.
+/// Options of `regent-chaos kube`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// mysql, mariadb or postgres: the engine of the StatefulSet.
@@ -49,31 +49,31 @@ pub struct Options {
     /// Name of the StatefulSet and of Regent's cluster.
     #[arg(long, default_value = "demo")]
     pub cluster: String,
-    /// Account that the writer logs in with; by default the application's of the pod template.
+    /// The writer's account. Default: the application account in the pod template.
     #[arg(long)]
     pub user: Option<String>,
-    /// File with its password.
+    /// File with the account's password.
     #[arg(long)]
     pub password_file: Option<PathBuf>,
-    /// Its database, in which a table is made.
+    /// Database in which to create the test table.
     #[arg(long)]
     pub database: Option<String>,
-    /// What is done, separated by commas: kill-server, kill-container, kill-agent, upgrade-agent, delete-pod, force-delete,
-    /// lose-volume, power-off, power-cut, drain, rolling-update, scale, api-down, api-down-kill, webhook-down; or all, or each second one:
-    /// odd, even. With an object of kind Database of that name also change-settings, more-members, sleep.
+    /// Faults to inject, separated by commas: kill-server, kill-container, kill-agent, upgrade-agent, delete-pod, force-delete,
+    /// lose-volume, power-off, power-cut, drain, rolling-update, scale, api-down, api-down-kill, webhook-down. Use all for all of
+    /// them, and odd or even for every second one. A Database resource also allows change-settings, more-members and sleep.
     #[arg(long, default_value = "kill-server,delete-pod,force-delete,power-off")]
     pub faults: Faults,
-    /// File with an object of kind Database: it is applied first, and its first write through the Service is waited for.
+    /// Apply this Database manifest first, and wait for the first write through its Service.
     #[arg(long)]
     pub apply: Option<PathBuf>,
-    /// Kill one of Regent's controllers every few seconds, all the while.
+    /// Kill one of Regent's controllers every few seconds throughout the run.
     #[arg(long)]
     pub kill_controllers: bool,
-    /// How often each of it. All faults come in turn, then all of them again.
+    /// Number of passes through the list of faults.
     #[arg(long, default_value_t = 5)]
     pub rounds: u32,
-    /// How long the API server stays away in api-down, seconds.
-    #[arg(long, default_value = "20", value_parser = seconds)]
+    /// Seconds for which api-down stops the API server.
+    #[arg(long, default_value = "20", value_parser = parse_seconds)]
     pub outage: Duration,
     /// Namespace of Regent's controller, for webhook-down.
     #[arg(long, default_value = "regent-system")]
@@ -81,46 +81,46 @@ pub struct Options {
     /// The controller's Deployment, for webhook-down.
     #[arg(long, default_value = "regent")]
     pub controller: String,
-    /// Another name of Regent's image, or its next version, for upgrade-agent. On a Kubernetes of our scripts it is regent:next.
+    /// Another tag or the next version of Regent's image, for upgrade-agent. Default on a local test cluster: regent:next.
     #[arg(long)]
     pub next_image: Option<String>,
-    /// Folder of the scripts that made the Kubernetes: they switch its nodes and its API server off and on.
+    /// Directory of the scripts that created the local test cluster. They stop and start its nodes and API server.
     #[arg(long, default_value = "chaos/kube")]
     pub scripts: PathBuf,
-    /// Program that cuts the power of a node, for power-off and power-cut on another Kubernetes. It is called with `stop NODE`, and
-    /// with `start NODE`, perhaps twice; it returns when that is done.
-    #[arg(long, value_parser = program)]
+    /// Program that switches a node's power, for power-off and power-cut on an external cluster. It is called with `stop NODE` or
+    /// `start NODE`, possibly twice, and must return only when done.
+    #[arg(long, value_parser = existing_path)]
     pub node_switch: Option<PathBuf>,
-    /// Program that stops the API server, for api-down and api-down-kill on another Kubernetes: called with `stop` and `start`.
-    #[arg(long, value_parser = program)]
+    /// Program that stops and starts the API server, for api-down and api-down-kill on an external cluster. It is called with
+    /// `stop` or `start`.
+    #[arg(long, value_parser = existing_path)]
     pub api_switch: Option<PathBuf>,
-    /// Where a privileged pod may run for a moment, which kill-container and kill-agent need on another Kubernetes.
+    /// Namespace for the short-lived privileged pod that kill-container and kill-agent need on an external cluster.
     #[arg(long, default_value = "kube-system")]
     pub shell_namespace: String,
-    /// Do it on a Kubernetes that those scripts have not made, without asking. Databases in it lose their primary again and again.
+    /// Do not ask for confirmation on a cluster that the scripts did not create. The database loses its primary repeatedly.
     #[arg(long)]
     pub yes: bool,
-    /// Say what would be done, to which pods, and change nothing.
+    /// Print the planned faults and the pods, and change nothing.
     #[arg(long)]
     pub dry_run: bool,
     /// Keep the record of every write, and the containers' logs at the end.
     #[arg(long)]
     pub keep_logs: bool,
-    /// Writes what was found to this file, as JSON.
+    /// Write the results to this JSON file.
     #[arg(long)]
     pub report: Option<PathBuf>,
-    /// Seed of the pauses between the faults; drawn by default.
+    /// Seed for the pauses between faults. Default: random.
     #[arg(long)]
     pub seed: Option<u64>,
 }
 
-/// A file that is there.
-fn program(text: &str) -> Result<PathBuf, String> {
+fn existing_path(text: &str) -> Result<PathBuf, String> {
     std::fs::canonicalize(text).map_err(|error| format!("'{text}' is no program: {error}"))
 }
 
-/// Seconds of at least one and at most an hour.
-fn seconds(text: &str) -> Result<Duration, String> {
+/// Accepts one second to one hour.
+fn parse_seconds(text: &str) -> Result<Duration, String> {
     match text.parse::<u64>() {
         Ok(seconds @ 1..=3600) => Ok(Duration::from_secs(seconds)),
         _ => Err(format!("'{text}' is no number of seconds from 1 to 3600")),
@@ -134,24 +134,24 @@ mod tests {
     use super::*;
 
     #[derive(clap::Parser)]
-    struct Program {
+    struct Cli {
         #[command(flatten)]
         options: Options,
     }
 
     #[test]
-    fn an_outage_without_end_is_refused() {
+    fn outage_out_of_range_is_refused() {
         for text in ["0", "3601", "ten"] {
-            let error = Program::try_parse_from(["x", "--outage", text]).err().expect("refused").to_string();
+            let error = Cli::try_parse_from(["x", "--outage", text]).err().expect("refused").to_string();
             assert!(error.contains("is no number of seconds from 1 to 3600"), "{error}");
         }
     }
 
     #[test]
-    fn all_are_all_faults_and_an_unknown_one_is_refused_with_the_list() {
-        let options = Program::parse_from(["x", "--faults", "all"]).options;
+    fn faults_flag_accepts_all_and_lists_valid_names_on_error() {
+        let options = Cli::parse_from(["x", "--faults", "all"]).options;
         assert_eq!(options.faults.0, Fault::ALL);
-        let error = Program::try_parse_from(["x", "--faults", "kill-server,meteor"]).err().expect("refused").to_string();
+        let error = Cli::try_parse_from(["x", "--faults", "kill-server,meteor"]).err().expect("refused").to_string();
         assert!(error.contains("unknown fault 'meteor'") && error.contains("rolling-update"), "{error}");
     }
 }

@@ -1,11 +1,11 @@
-//! Clusters of real servers on one machine, the faults that they must survive, and the programs that watch them.
+//! Test harness: clusters of real servers on one machine, fault injection, and result checkers.
 //!
 //! ```text
 //!   demo, soak, up, suite, bench
 //!        │ faults            ▲ views, acknowledgements
 //!        ▼                   │
-//!   [ Cluster ] starts `regent supervise` and `regent agent` per member, restarts what ends (it plays the kubelet),
-//!               cuts networks, kills, freezes, and cleans up whatever happens
+//!   [ Cluster ] starts `regent supervise` and `regent agent` per member, restarts them like the kubelet,
+//!               partitions networks, kills and freezes processes, and always cleans up
 //! ```
 
 pub mod adopt;
@@ -16,7 +16,6 @@ pub mod checker;
 pub mod cluster;
 pub mod demo;
 pub mod http;
-mod judge;
 pub mod kube;
 pub mod options;
 pub mod record;
@@ -28,6 +27,9 @@ pub mod suite;
 pub mod test_runner;
 pub mod upgrade;
 pub mod verdict;
+mod verifier;
 pub mod workload;
 
-pub use cluster::{Account, Builder, Cluster, CrashLoop, Direction, Isolation, Killed, Member, Part, Ports, Profile, Source};
+pub use cluster::{
+    Account, Binaries, Builder, Cluster, Component, CrashLoop, Direction, Isolation, Killed, Member, Ports, Profile,
+};

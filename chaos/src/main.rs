@@ -1,4 +1,4 @@
-//! `regent-chaos`: clusters of real servers on this machine, and what is done to them.
+//! `regent-chaos`: runs fault scenarios against clusters of real servers on this machine.
 
 use std::process::ExitCode;
 
@@ -14,38 +14,38 @@ use tracing_subscriber::{EnvFilter, Layer as _};
 /// Runs clusters of real servers on this machine and breaks them.
 #[derive(Parser)]
 #[command(version, about)]
-struct Program {
+struct Cli {
     #[command(subcommand)]
     command: Command,
 }
 
 #[derive(Subcommand)]
 enum Command {
-    /// Kills the primary some times and shows what clients noticed.
+    /// Kills the primary several times and shows the effect on clients.
     Demo(demo::Options),
-    /// The same for many rounds; a line a round, a report at the end.
+    /// Runs the demo for many rounds, with one line per round and a final report.
     Soak(demo::Options),
-    /// Breaks a cluster in every way of the catalogue, and judges what clients were told.
+    /// Injects every fault of the catalogue, and verifies the acknowledged writes.
     Suite(suite::Options),
     /// Runs stock connection pools through faults, and checks that they recover and lose nothing.
     Apps(apps::Options),
-    /// Upgrades a cluster of an older commit's programs under load.
+    /// Upgrades a cluster from an older commit's binaries under load.
     Upgrade(upgrade::Options),
-    /// Loses a table, and brings the cluster back to the instant before.
+    /// Drops a table, and restores the cluster to the point in time before that.
     Restore(restore::Options),
-    /// Backs a cluster up while store, servers and the archive's process fail in turns, and restores it to random instants.
+    /// Backs up a cluster while the repository, servers and archiver fail in turn, and restores to random points in time.
     RestoreSoak(restore::soak::Options),
-    /// Measures what backups cost, and what is lost with all members at once.
+    /// Measures the overhead of backups, and the data loss when all members fail at once.
     RestoreMeasure(restore::measure::Options),
-    /// Sets an ordinary server up, adopts its data, compares everything, kills the primary, and goes back.
+    /// Adopts a standalone server, compares its content, kills the primary, and undoes the adoption.
     Adopt(adopt::Options),
-    /// Reads every change of a cluster while its primaries are killed, and compares it with what clients were told.
+    /// Runs a CDC consumer across failovers, and compares its changes with the acknowledged writes.
     Capture(capture::Options),
-    /// Has a cluster follow an ordinary server under load, kills a member, takes over, kills the primary, and looks for every row.
-    MoveIn(adopt::move_in::Options),
-    /// Has one cluster follow another one through its failovers, changes the site, and loses one.
+    /// Migrates a standalone server under load: kills a member, cuts over, kills the primary, and checks every row.
+    MoveIn(adopt::migration::Options),
+    /// Tests a standby cluster through failovers, a cutover and the loss of a site.
     SecondSite(adopt::site::Options),
-    /// Takes the primary of a StatefulSet on a Kubernetes away, in several ways, and shows what clients noticed.
+    /// Injects faults into the primary of a Kubernetes StatefulSet, and shows the effect on clients.
     Kube(Box<kube::Options>),
     /// Runs or lists the scenarios of chaos/scenarios.yaml.
     Scenario(scenario::Options),
@@ -57,16 +57,16 @@ enum Command {
     /// Owns the background cluster.
     #[command(hide = true)]
     Hold(ClusterOptions),
-    /// Ends the cluster in the background.
+    /// Stops the background cluster.
     Down,
 }
 
 #[tokio::main]
 async fn main() -> ExitCode {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("warn"));
-    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_filter(filter);
-    tracing_subscriber::registry().with(lines).with(CancelledWaits).init();
-    let result = match Program::parse().command {
+    let log_layer = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_filter(filter);
+    tracing_subscriber::registry().with(log_layer).with(CancelledWaits).init();
+    let result = match Cli::parse().command {
         Command::Demo(options) | Command::Soak(options) => demo::run(options).await,
         Command::Suite(options) => suite::run(&options).await.map(|report| report.verdict()),
         Command::Apps(options) => apps::run(&options).await,
@@ -76,7 +76,7 @@ async fn main() -> ExitCode {
         Command::RestoreMeasure(options) => restore::measure::run(&options).await,
         Command::Adopt(options) => adopt::run(&options).await,
         Command::Capture(options) => capture::run(&options).await,
-        Command::MoveIn(options) => adopt::move_in::run(&options).await,
+        Command::MoveIn(options) => adopt::migration::run(&options).await,
         Command::SecondSite(options) => adopt::site::run(&options).await,
         Command::Kube(options) => kube::run(*options).await,
         Command::Scenario(options) => scenario::run(&options),

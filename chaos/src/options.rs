@@ -1,4 +1,4 @@
-//! Options of every program that starts a cluster.
+//! Options shared by all commands that start a cluster.
 
 use std::path::PathBuf;
 
@@ -6,33 +6,33 @@ use anyhow::{Context, Result};
 use regent_core::EngineKind;
 use regent_core::settings::Durability;
 
-use crate::cluster::{Builder, Cluster, Isolation, Profile, Source};
+use crate::cluster::{Binaries, Builder, Cluster, Isolation, Profile};
 
-/// How the cluster is to be.
+/// Configuration of the test cluster.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ClusterOptions {
     /// mysql, mariadb or postgres.
     #[arg(long, default_value = "mysql")]
     pub engine: EngineKind,
-    /// Members with a database.
+    /// Number of members with a database.
     #[arg(long, default_value_t = 3)]
     pub members: usize,
-    /// One more member that only votes.
+    /// Add a member that only votes.
     #[arg(long)]
     pub witness: bool,
     /// default (lease 3 s), fast (1 s) or slow (10 s).
     #[arg(long, default_value = "default")]
     pub profile: Profile,
     /// sync, strict or async.
-    #[arg(long, default_value = "sync", value_parser = durability)]
+    #[arg(long, default_value = "sync", value_parser = parse_durability)]
     pub durability: Durability,
-    /// One network namespace a member instead of one loopback for all (root only).
+    /// Give each member a network namespace instead of sharing the loopback interface (needs root).
     #[arg(long)]
     pub namespaces: bool,
-    /// Addresses of IPv6 alone: ::1 for all.
+    /// Use only IPv6, with all members on ::1.
     #[arg(long, conflicts_with = "namespaces")]
     pub ipv6: bool,
-    /// Directory of the database's own programs; otherwise root builds a root file system, others use PATH.
+    /// Directory of the database binaries. By default, root builds a root file system and other users use PATH.
     #[arg(long)]
     pub bin_dir: Option<PathBuf>,
     /// Keep the cluster's files when it ends.
@@ -43,28 +43,19 @@ pub struct ClusterOptions {
     pub agent_log: String,
 }
 
-fn durability(text: &str) -> Result<Durability> {
+fn parse_durability(text: &str) -> Result<Durability> {
     serde_json::from_value(text.into()).with_context(|| format!("unknown durability '{text}': say sync, strict or async"))
 }
 
-// === impl ClusterOptions ===
-
 impl ClusterOptions {
-    /// Where the servers come from; builds the root file system if there is none, which takes half a minute.
-    ///
-    /// # Errors
-    /// When it cannot be built.
-    pub fn source(&self) -> Result<Source> {
+    /// Locates the server binaries. Builds the root file system if it is missing, which takes half a minute.
+    pub fn binaries(&self) -> Result<Binaries> {
         match &self.bin_dir {
-            Some(dir) => Ok(Source::Directory(dir.canonicalize().with_context(|| format!("find {}", dir.display()))?)),
-            None => Source::for_this_machine(self.engine),
+            Some(dir) => Ok(Binaries::Directory(dir.canonicalize().with_context(|| format!("find {}", dir.display()))?)),
+            None => Binaries::for_this_machine(self.engine),
         }
     }
 
-    /// A cluster of this kind.
-    ///
-    /// # Errors
-    /// As [`Self::source`].
     pub fn builder(&self) -> Result<Builder> {
         Ok(Cluster::builder(self.engine)
             .profile(self.profile)
@@ -76,12 +67,12 @@ impl ClusterOptions {
                 (false, true) => Isolation::Loopback6,
                 (false, false) => Isolation::Loopback,
             })
-            .source(self.source()?)
+            .binaries(self.binaries()?)
             .keep(self.keep)
             .log(&self.agent_log))
     }
 
-    /// The same as arguments, for another process of this program.
+    /// Converts the options back to arguments, for a child `regent-chaos` process.
     #[must_use]
     pub fn to_args(&self) -> Vec<String> {
         let profile = match self.profile {
@@ -114,16 +105,16 @@ mod tests {
     use super::*;
 
     #[derive(clap::Parser)]
-    struct Program {
+    struct Cli {
         #[command(flatten)]
         options: ClusterOptions,
     }
 
     #[test]
-    fn options_survive_the_way_through_arguments() {
-        let given = ["x", "--engine=postgres", "--members=2", "--witness", "--ipv6", "--profile=fast", "--durability=strict"];
-        let options = Program::parse_from(given).options;
-        let again = Program::parse_from(std::iter::once("x".to_owned()).chain(options.to_args())).options;
-        assert_eq!(format!("{options:?}"), format!("{again:?}"));
+    fn options_round_trip_through_arguments() {
+        let args = ["x", "--engine=postgres", "--members=2", "--witness", "--ipv6", "--profile=fast", "--durability=strict"];
+        let options = Cli::parse_from(args).options;
+        let reparsed = Cli::parse_from(std::iter::once("x".to_owned()).chain(options.to_args())).options;
+        assert_eq!(format!("{options:?}"), format!("{reparsed:?}"));
     }
 }

@@ -1,11 +1,11 @@
-//! The ack record: what clients were told, write by write.
+//! The ack record: the outcome of every write, as its client saw it.
 //!
-//! Nothing else proves that no acknowledged write was lost: equal checksums on all servers only prove that they lost the
-//! same. Each attempted write has an id of its own and ends in one of three ways; a write of unknown outcome stays unknown.
+//! Only this proves that no acknowledged write was lost, because servers with equal checksums may all have lost the same rows.
+//! Each attempted write has a unique ID and one of three outcomes. An unknown outcome is never resolved later.
 //!
 //! ```text
-//!   writer ── note(Attempt) ──► Record ──► file          every attempt, one line
-//!                                  ├─────► outcomes      2 bits' worth a write, one byte in memory
+//!   writer ── add(Attempt) ───► Record ──► file          one line per attempt
+//!                                  ├─────► outcomes      one byte per write, in memory
 //!                                  └─────► recent acks   bounded ring, for gaps
 //! ```
 
@@ -21,65 +21,58 @@ use std::time::Instant;
 
 pub use line::MalformedLine;
 
-/// How many acknowledgements are kept in memory for gaps: about half an hour at one write each 2 ms.
-pub const RECENT_ACKS: usize = 1 << 20;
+/// Acknowledgements kept in memory to measure gaps: about half an hour at one write every 2 ms.
+pub const MAX_RECENT_ACKS: usize = 1 << 20;
 
 /// One attempted write. Times are nanoseconds of the record's own monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Attempt {
-    /// Unique in the record, from 1, without holes in the order of [`Record::next_id`].
+    /// Unique and consecutive from 1, assigned by [`Record::next_id`].
     pub id: u64,
-    /// Which writer.
     pub writer: u32,
     /// Before the first byte was sent.
     pub sent_ns: u64,
-    /// When the answer was read, or when the writer gave up.
+    /// When the reply was read, or when the writer gave up.
     pub ended_ns: u64,
-    /// How it ended.
     pub outcome: Outcome,
-    /// Who answered; `None` where no connection stood.
+    /// `None` if the writer had no connection.
     pub server: Option<Server>,
 }
 
 /// How a write ended, as far as the client can know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
-    /// The server said that it is committed.
+    /// The server acknowledged the commit.
     Acked,
-    /// It is certainly not committed: never sent, or refused by a closed list of errors.
+    /// Definitely not committed: never sent, or rejected with one of a fixed list of errors.
     Failed,
-    /// Anything else: sent, and no answer that settles it.
+    /// Sent, but without a conclusive reply.
     Unknown,
 }
 
-/// A server, as it named itself on the connection that carried the write.
+/// The identity that a server reported on the connection that carried the write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Server {
-    /// The member it belongs to.
     pub member: u64,
-    /// A number that the server itself raises at each promotion (PostgreSQL's timeline); 0 where it has none.
+    /// A counter that the server increases at each promotion (PostgreSQL's timeline), or 0 if the engine has none.
     pub token: u64,
 }
 
-/// An acknowledgement, for gaps.
+/// An acknowledgement, kept to measure gaps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ack {
-    /// When the answer was read.
+    /// When the reply was read.
     pub at_ns: u64,
-    /// Whose answer.
+    /// The member that acknowledged.
     pub member: u64,
-    /// Who had asked.
     pub writer: u32,
 }
 
-/// How many writes ended how.
+/// Number of writes by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Acknowledged.
     pub acked: u64,
-    /// Certainly not committed.
     pub failed: u64,
-    /// Unknown.
     pub unknown: u64,
 }
 
@@ -87,7 +80,7 @@ pub struct Totals {
 #[derive(Clone, Debug, Default)]
 pub struct Outcomes(Vec<u8>);
 
-/// The record. Shared by all writers.
+/// The log of all write attempts, shared by all writers.
 pub struct Record {
     origin: Instant,
     next_id: AtomicU64,
@@ -100,44 +93,28 @@ struct Inner {
     outcomes: Outcomes,
     recent: VecDeque<Ack>,
     totals: Totals,
-    broken: Option<String>,
+    write_error: Option<String>,
 }
 
 /// The record's file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
-    /// Creating, writing or reading.
     #[error("use ack record {path}: {source}")]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// A line is none of ours.
+    Io { path: PathBuf, source: std::io::Error },
+    /// A line is malformed.
     #[error("read ack record {path}, line {number}: {source}")]
     Line {
-        /// The file.
         path: PathBuf,
-        /// Which line, from 1.
+        /// The line number, from 1.
         number: u64,
-        /// Why.
         source: MalformedLine,
     },
     /// A write to the file failed earlier, so it is not complete.
-    #[error("ack record {path} is not complete, an earlier write failed: {why}")]
-    Incomplete {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        why: String,
-    },
+    #[error("ack record {path} is not complete, an earlier write failed: {reason}")]
+    Incomplete { path: PathBuf, reason: String },
 }
 
-// === impl Outcomes ===
-
 impl Outcomes {
-    /// Sets the outcome of `id`.
     pub fn set(&mut self, id: u64, outcome: Outcome) {
         let index = usize::try_from(id).unwrap_or(usize::MAX - 1);
         if self.0.len() <= index {
@@ -166,20 +143,15 @@ impl Outcomes {
         (after + 1..=until.min(self.newest())).filter(|id| self.get(*id) == Some(Outcome::Acked))
     }
 
-    /// The newest id that ended; 0 if none did.
+    /// The highest ID with an outcome, or 0.
     #[must_use]
     pub fn newest(&self) -> u64 {
         self.0.len().saturating_sub(1) as u64
     }
 }
 
-// === impl Record ===
-
 impl Record {
     /// Starts an empty record in a new file.
-    ///
-    /// # Errors
-    /// If the file cannot be created.
     pub fn create(path: impl Into<PathBuf>) -> Result<Self, RecordError> {
         let path = path.into();
         let file = File::create(&path).map_err(|source| RecordError::Io { path: path.clone(), source })?;
@@ -192,7 +164,7 @@ impl Record {
                 outcomes: Outcomes::default(),
                 recent: VecDeque::new(),
                 totals: Totals::default(),
-                broken: None,
+                write_error: None,
             }),
         })
     }
@@ -203,7 +175,7 @@ impl Record {
         u64::try_from(self.origin.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// An instant in the record's time; 0 for one before it began.
+    /// Converts an instant to the record's clock. Returns 0 if it precedes the record.
     #[must_use]
     pub fn ns_of(&self, instant: Instant) -> u64 {
         u64::try_from(instant.saturating_duration_since(self.origin).as_nanos()).unwrap_or(u64::MAX)
@@ -221,8 +193,8 @@ impl Record {
         self.next_id.load(Ordering::Relaxed) - 1
     }
 
-    /// Notes how a write ended. A failed write to the file is kept and reported by [`Self::attempts`].
-    pub fn note(&self, attempt: &Attempt) {
+    /// Records a finished attempt. A file error is deferred, and reported by [`Self::attempts`].
+    pub fn add(&self, attempt: &Attempt) {
         let mut inner = self.lock();
         inner.outcomes.set(attempt.id, attempt.outcome);
         match attempt.outcome {
@@ -231,18 +203,17 @@ impl Record {
             Outcome::Unknown => inner.totals.unknown += 1,
         }
         if attempt.outcome == Outcome::Acked {
-            if inner.recent.len() == RECENT_ACKS {
+            if inner.recent.len() == MAX_RECENT_ACKS {
                 inner.recent.pop_front();
             }
             let member = attempt.server.map_or(0, |server| server.member);
             inner.recent.push_back(Ack { at_ns: attempt.ended_ns, member, writer: attempt.writer });
         }
         if let Err(error) = writeln!(inner.file, "{attempt}") {
-            inner.broken.get_or_insert_with(|| error.to_string());
+            inner.write_error.get_or_insert_with(|| error.to_string());
         }
     }
 
-    /// How many writes ended how.
     #[must_use]
     pub fn totals(&self) -> Totals {
         self.lock().totals
@@ -258,7 +229,7 @@ impl Record {
     #[must_use]
     pub fn acks_since(&self, since_ns: u64) -> Vec<Ack> {
         let mut acks: Vec<Ack> =
-            self.lock().recent.iter().rev().take_while(|ack| ack.at_ns + NOTE_LAG_NS >= since_ns).copied().collect();
+            self.lock().recent.iter().rev().take_while(|ack| ack.at_ns + MAX_REORDER_NS >= since_ns).copied().collect();
         acks.retain(|ack| ack.at_ns >= since_ns);
         acks.sort_unstable_by_key(|ack| ack.at_ns);
         acks
@@ -278,14 +249,13 @@ impl Record {
         {
             let mut inner = self.lock();
             inner.file.flush().map_err(|source| RecordError::Io { path: self.path.clone(), source })?;
-            if let Some(why) = &inner.broken {
-                return Err(RecordError::Incomplete { path: self.path.clone(), why: why.clone() });
+            if let Some(reason) = &inner.write_error {
+                return Err(RecordError::Incomplete { path: self.path.clone(), reason: reason.clone() });
             }
         }
         read_attempts(&self.path)
     }
 
-    /// The record's file.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -296,13 +266,10 @@ impl Record {
     }
 }
 
-/// Writers note an acknowledgement at most this long after they read it: the order of the ring may be off by that much.
-const NOTE_LAG_NS: u64 = 2_000_000_000;
+/// Longest delay between reading an acknowledgement and recording it. The ring may be out of order by that much.
+const MAX_REORDER_NS: u64 = 2_000_000_000;
 
-/// Reads a record's file.
-///
-/// # Errors
-/// If the file cannot be opened; each line has its own.
+/// Reads a record's file. Each line has its own result.
 pub fn read_attempts(path: &Path) -> Result<impl Iterator<Item = Result<Attempt, RecordError>> + use<>, RecordError> {
     let path = path.to_owned();
     let file = File::open(&path).map_err(|source| RecordError::Io { path: path.clone(), source })?;
@@ -328,32 +295,32 @@ mod tests {
     }
 
     #[test]
-    fn what_was_noted_is_read_back_from_the_file() {
+    fn attempts_round_trip_through_the_file() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let record = Record::create(dir.path().join("acks")).expect("created");
-        let lost = Attempt { outcome: Outcome::Unknown, server: None, ..acked(2, 20) };
-        record.note(&acked(1, 10));
-        record.note(&lost);
+        let unknown = Attempt { outcome: Outcome::Unknown, server: None, ..acked(2, 20) };
+        record.add(&acked(1, 10));
+        record.add(&unknown);
         let read: Vec<Attempt> = record.attempts().expect("open").collect::<Result<_, _>>().expect("readable");
-        assert_eq!(read, vec![acked(1, 10), lost]);
+        assert_eq!(read, vec![acked(1, 10), unknown]);
         assert_eq!(record.totals(), Totals { acked: 1, failed: 0, unknown: 1 });
         assert_eq!(record.outcomes().get(2), Some(Outcome::Unknown));
         assert_eq!(record.outcomes().get(3), None);
     }
 
     #[test]
-    fn recent_acks_come_sorted_by_the_time_of_the_answer() {
+    fn recent_acks_are_sorted_by_reply_time() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let record = Record::create(dir.path().join("acks")).expect("created");
         for at in [50, 30, 40, 5] {
-            record.note(&acked(record.next_id(), at));
+            record.add(&acked(record.next_id(), at));
         }
         let times: Vec<u64> = record.acks_since(30).iter().map(|ack| ack.at_ns).collect();
         assert_eq!(times, vec![30, 40, 50]);
     }
 
     #[test]
-    fn a_line_that_is_cut_is_an_error_and_not_an_attempt() {
+    fn truncated_line_is_an_error() {
         let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("acks");
         std::fs::write(&path, "1 0 5\n").expect("written");

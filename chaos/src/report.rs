@@ -1,4 +1,4 @@
-//! What a run found, as JSON for machines and as tables for people.
+//! The results of a run, as JSON and as tables.
 //!
 //! A report fails if an acknowledged write was lost, two servers acknowledged at once, or a check failed.
 
@@ -23,18 +23,18 @@ pub use tables::{events_table, summary_table};
 pub struct Report {
     /// `mysql`, `mariadb`, `postgres`.
     pub engine: String,
-    /// How many faults or switchovers were carried out.
+    /// Number of faults and switchovers.
     pub rounds: u64,
-    /// Writes that clients were told are committed.
+    /// Writes whose commit was acknowledged to a client.
     pub acknowledged: u64,
-    /// Of these, how many are not there; of the member that lacks most.
+    /// Acknowledged writes that are missing on the worst member.
     pub lost: u64,
-    /// Members whose rows were compared with what clients were told. None: nobody served, and nobody knows what is lost.
+    /// Number of members whose rows were verified. 0 means that there was no primary, so the loss is unknown.
     #[serde(default)]
     pub compared: u64,
-    /// Rows that clients were told, for certain, are not committed, but are there.
+    /// Rows that exist although their write definitely failed.
     pub phantom: u64,
-    /// Acknowledgements that only a second writer can have given, and epochs that had two members.
+    /// Acknowledgements that prove a second writer, plus epochs with two primaries.
     pub double_writers: u64,
     /// Rounds that missed their deadline.
     pub stuck: u64,
@@ -44,52 +44,49 @@ pub struct Report {
     /// Rounds that this machine cannot run.
     #[serde(default)]
     pub skipped: u64,
-    /// One entry a round.
+    /// One entry per round.
     pub events: Vec<EventReport>,
     /// Gaps between acknowledgements around the faults.
     pub gap_ms: Quantiles,
     /// The same by kind of event.
     pub gap_ms_by_kind: BTreeMap<String, Quantiles>,
-    /// Where two servers *said* that they are writable at once, longest, ms: an observation (stale reads), no second writer.
+    /// Longest time in which two servers *reported* being writable. That implies stale reads, not a second writer.
     pub both_writable_ms: f64,
-    /// On what all this rests.
     pub conditions: Conditions,
 }
 
 /// One fault or switchover.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct EventReport {
-    /// What was done.
+    /// The name of the fault.
     pub kind: String,
-    /// To whom.
+    /// The member that it targeted.
     pub member: String,
-    /// Who served afterwards; the same member where nothing had to change, empty if nobody served.
+    /// The primary afterwards, which may be the same member. Empty if there was none.
     pub successor: String,
     /// Longest time without an acknowledgement.
     pub gap_ms: f64,
-    /// Writes that were acknowledged until the next event; none where nobody counted.
+    /// Writes acknowledged until the next event. `None` if they were not counted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledged: Option<u64>,
-    /// Of these, how many are not there; of the member that lacks most.
+    /// How many of those writes are missing on the worst member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<u64>,
     /// Milliseconds of each phase, from the cluster's history.
     pub phases_ms: BTreeMap<String, f64>,
     /// From the fault until all members were healthy again.
     pub healthy_again_ms: Option<f64>,
-    /// How the former primary came back: follow, reclone; empty if it never left.
+    /// How the former primary rejoined: `follow` or `reclone`. Empty if it never left.
     pub rejoin: String,
     /// `ok`, or what was wrong.
     pub verdict: String,
 }
 
-// === impl Report ===
-
 impl Report {
-    /// Adds an event and counts it.
-    pub fn add(&mut self, event: EventReport, gap_counts: bool) {
+    /// Adds an event. Its gap enters the quantiles only if `count_gap` is set.
+    pub fn add(&mut self, event: EventReport, count_gap: bool) {
         self.rounds += 1;
-        if gap_counts {
+        if count_gap {
             self.gap_ms_by_kind.entry(event.kind.clone()).or_default().add(event.gap_ms);
             self.gap_ms.add(event.gap_ms);
         }
@@ -125,18 +122,12 @@ impl Report {
     }
 
     /// Writes it as JSON.
-    ///
-    /// # Errors
-    /// If the file cannot be written.
     pub fn write(&self, path: &Path) -> Result<()> {
         write_json(self, path)
     }
 }
 
-/// Writes anything as readable JSON.
-///
-/// # Errors
-/// If the file cannot be written.
+/// Writes a value as pretty-printed JSON.
 pub fn write_json(value: &impl Serialize, path: &Path) -> Result<()> {
     let text = serde_json::to_string_pretty(value).context("encode the report")?;
     std::fs::write(path, text + "\n").with_context(|| format!("write report {}", path.display()))
@@ -167,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn gaps_are_summed_up_over_all_and_by_kind() {
+    fn gaps_are_aggregated_overall_and_by_kind() {
         let mut report = Report::default();
         report.add(event("kill server", 50.0), true);
         report.add(event("switchover", 10.0), true);
@@ -176,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn the_report_is_read_back_as_it_was_written() {
+    fn report_round_trips_through_json() {
         let mut report = Report { engine: "mysql".to_owned(), acknowledged: 7, ..Report::default() };
         report.add(event("kill server", 50.0), true);
         let text = serde_json::to_string(&report).expect("encoded");

@@ -1,16 +1,16 @@
-//! The live suite: one cluster of real servers, one fault after the other, the ack record running through all of them.
+//! The live suite: injects faults one by one into a cluster of real servers, and records all acknowledged writes.
 //!
 //! ```text
-//!   healthy ─► writers on ─► fault ─► what must happen happens ─► heal ─► healthy ─► writers off ─► judge
-//!                                     (each wait has a deadline)                       lost? second writer? same rows?
+//!   healthy ─► writers on ─► fault ─► expected reaction ─► heal ─► healthy ─► writers off ─► verify
+//!                                     (each wait has a deadline)               lost writes? split brain? same rows?
 //! ```
 //!
 //! Each fault prints one line. A fault that misses its deadline counts as stuck: views and logs are printed, and the next
 //! one starts on a new cluster.
 
 mod batch;
+mod client_waits;
 mod control;
-mod crowd;
 mod durability;
 mod failover;
 mod network;
@@ -18,8 +18,8 @@ mod power;
 mod processes;
 mod quorum;
 mod round;
-mod stage;
 mod switchover;
+mod testbed;
 
 use std::future::Future;
 use std::io::Write as _;
@@ -30,44 +30,43 @@ use anyhow::{Result, bail};
 use regent_core::EngineKind;
 use regent_core::settings::Durability;
 
-pub use control::{change_settings, compare, force_failover, recover, remove, switch_over};
+pub use control::{change_settings, force_failover, recover, remove, switch_over, verify_replica};
 pub use round::Round;
-pub use stage::{Shape, Stage};
+pub use testbed::{Testbed, TestbedSpec};
 
-use crate::cluster::{Part, Profile};
+use crate::cluster::{Component, Profile};
 use crate::report::{EventReport, Report, events_table, summary_table};
 
-/// Clients write for so long before a fault, s: what grows under load has grown.
-pub const AT_WORK: u64 = 5;
+/// Seconds of client load before a fault, so that backlogs can build up.
+pub const WARM_UP_S: u64 = 5;
 
-/// What to run.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// The engine: mysql, mariadb or postgres.
     #[arg(long)]
     pub engine: EngineKind,
-    /// Only the fault of this name; without one, all whose name contains it.
+    /// Runs only the fault with this name or, if there is none, all faults whose name contains it.
     #[arg(long)]
     pub only: Option<String>,
-    /// Power cuts, of machines with disks of their own whose replicas acknowledge from memory (MySQL, MariaDB; needs root).
+    /// Runs the power cuts: each machine has its own disk, and replicas acknowledge from memory (MySQL, MariaDB; needs root).
     #[arg(long)]
     pub power: bool,
-    /// Only each second fault: the first, third … with 0, the others with 1.
+    /// Runs every other fault: the first, third … with 0, the rest with 1.
     #[arg(long, value_parser = clap::value_parser!(u8).range(0..2))]
     pub half: Option<u8>,
-    /// Chooses the random instants; a failure prints it.
+    /// Seed for the random fault times. Printed on failure.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Lease and what follows from it: default, classic, fast or slow.
+    /// Timing profile (the lease and derived timeouts): default, classic, fast or slow.
     #[arg(long, default_value = "default")]
     pub profile: Profile,
-    /// How many clients write without pause, beside the one that measures.
+    /// Number of clients that write continuously, in addition to the measuring writer.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=90))]
     pub clients: u32,
-    /// For so many seconds before each fault.
-    #[arg(long, value_name = "SECONDS", default_value_t = AT_WORK)]
+    /// Warm-up: how long those clients write before each fault.
+    #[arg(long, value_name = "SECONDS", default_value_t = WARM_UP_S)]
     pub at_work: u64,
-    /// All of them together write no more rows in a second than this; 0: as many as the primary takes.
+    /// Maximum rows per second of all those clients together. 0 means unlimited.
     #[arg(long, value_name = "ROWS", default_value_t = 0)]
     pub rate: u32,
     /// The cluster's setting of this name (MySQL, MariaDB). 0 leaves the default of a new cluster.
@@ -84,44 +83,44 @@ pub struct Options {
     pub keep: bool,
 }
 
-type Running<'r> = Pin<Box<dyn Future<Output = Result<()>> + 'r>>;
+type FaultFuture<'r> = Pin<Box<dyn Future<Output = Result<()>> + 'r>>;
 
 /// A fault of the suite.
 pub struct Fault {
-    /// Its name, unique.
+    /// Unique name.
     pub name: &'static str,
-    /// What the cluster must be like.
+    /// The durability mode that the cluster must have.
     pub durability: Durability,
-    /// Whether it cuts networks.
+    /// Whether it partitions the network.
     pub network: bool,
     /// Whether it cuts power.
     pub power: bool,
-    run: for<'r, 'a> fn(&'r mut Round<'a>) -> Running<'r>,
+    run: for<'r, 'a> fn(&'r mut Round<'a>) -> FaultFuture<'r>,
 }
 
-/// All faults in the order in which they run; those of one durability and lease stand together, because they share a cluster.
+/// All faults in run order. Faults with the same durability and lease are adjacent, because they share a cluster.
 pub const FAULTS: &[Fault] = &[
     sync("server killed", |round| Box::pin(processes::server_killed(round))),
     sync("supervisor killed", |round| Box::pin(processes::supervisor_killed(round))),
     sync("agent and server killed", |round| Box::pin(processes::member_killed(round))),
-    sync("agent of the primary told to stop", |round| Box::pin(processes::primary_told_to_stop(round, Part::Agent))),
-    sync("supervisor of the primary told to stop", |round| Box::pin(processes::primary_told_to_stop(round, Part::Supervisor))),
+    sync("agent of the primary told to stop", |round| Box::pin(processes::primary_terminated(round, Component::Agent))),
+    sync("supervisor of the primary told to stop", |round| Box::pin(processes::primary_terminated(round, Component::Supervisor))),
     sync("replica's server killed", |round| Box::pin(processes::replica_killed(round))),
     sync("replica's supervisor killed while its server starts", |round| Box::pin(processes::supervisor_killed_at_start(round))),
     sync("server frozen", |round| Box::pin(processes::server_frozen(round))),
     sync("agent frozen", |round| Box::pin(processes::agent_frozen(round))),
     sync("server crash-loops", |round| Box::pin(processes::crash_loop(round))),
-    cut("primary isolated", |round| Box::pin(network::primary_isolated(round))),
-    cut("primary's database cut from its replicas", |round| Box::pin(network::databases_cut(round))),
+    partition("primary isolated", |round| Box::pin(network::primary_isolated(round))),
+    partition("primary's database cut from its replicas", |round| Box::pin(network::databases_partitioned(round))),
     sync("switchover there and back", |round| Box::pin(switchover::there_and_back(round))),
     sync("switchover, saturated", |round| Box::pin(switchover::saturated(round))),
-    sync("appointed member killed before it serves", |round| Box::pin(failover::appointed_killed(round))),
+    sync("appointed member killed before it serves", |round| Box::pin(failover::candidate_killed(round))),
     sync("successor lost as the former primary comes back", |round| Box::pin(failover::successor_lost(round))),
     sync("coordinator killed in a failover", |round| Box::pin(failover::coordinator_killed(round))),
     sync("replica evicted, then the primary killed", |round| Box::pin(quorum::evicted_then_killed(round))),
     sync("replica back from long absence, then the primary killed", |round| Box::pin(quorum::returned_then_killed(round))),
     sync("degraded and back", |round| Box::pin(quorum::degraded_and_back(round))),
-    sync("two of three members gone", |round| Box::pin(quorum::two_gone(round))),
+    sync("two of three members gone", |round| Box::pin(quorum::majority_lost(round))),
     sync("all members restarted at once", |round| Box::pin(quorum::all_restarted(round))),
     sync("killed in a transaction of 100 steps", |round| Box::pin(batch::killed(round))),
     sync("all members lost in a transaction of 100 steps", |round| Box::pin(batch::all_lost(round))),
@@ -133,15 +132,15 @@ pub const FAULTS: &[Fault] = &[
     },
 ];
 
-/// What `--power` plays.
-pub const POWER: &[Fault] = &[
+/// The faults that `--power` runs.
+pub const POWER_FAULTS: &[Fault] = &[
     power("power cut of a replica", |round| Box::pin(power::replica(round))),
     power("power cut of the primary and a replica", |round| Box::pin(power::primary_and_replica(round))),
     power("power cut of all members", |round| Box::pin(power::all(round))),
     power("power cut of the only copy, then the primary lost", |round| Box::pin(power::only_copy(round))),
 ];
 
-/// One switchover under light load: for figures; the suite goes there and back.
+/// One switchover under light load, for benchmarks. The suite also switches back.
 pub const SWITCHOVER: Fault = sync("switchover", |round| Box::pin(switchover::once(round)));
 
 /// A fault of the suite by its name.
@@ -150,103 +149,103 @@ pub fn fault(name: &str) -> Option<&'static Fault> {
     FAULTS.iter().find(|fault| fault.name == name)
 }
 
-const fn sync(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> Running<'r>) -> Fault {
+const fn sync(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> FaultFuture<'r>) -> Fault {
     Fault { name, durability: Durability::Sync, network: false, power: false, run }
 }
 
-const fn cut(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> Running<'r>) -> Fault {
+const fn partition(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> FaultFuture<'r>) -> Fault {
     Fault { network: true, ..sync(name, run) }
 }
 
-const fn power(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> Running<'r>) -> Fault {
+const fn power(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> FaultFuture<'r>) -> Fault {
     Fault { power: true, ..sync(name, run) }
 }
 
-/// The faults that are asked for, in their order.
+/// The faults that `options` select, in run order.
 #[must_use]
-pub fn chosen(options: &Options) -> Vec<&'static Fault> {
-    let asked = |named: &&Fault| match options.only.as_deref() {
+pub fn selected_faults(options: &Options) -> Vec<&'static Fault> {
+    let is_selected = |candidate: &&Fault| match options.only.as_deref() {
         None => true,
-        Some(only) if fault(only).is_some() => named.name == only,
-        Some(part) => named.name.contains(part),
+        Some(only) if fault(only).is_some() => candidate.name == only,
+        Some(part) => candidate.name.contains(part),
     };
-    let half = |(place, _): &(usize, &Fault)| options.half.is_none_or(|half| place % 2 == usize::from(half));
-    let all = if options.power { POWER } else { FAULTS };
-    let faults = || all.iter().enumerate().filter(half).map(|(_, fault)| fault).filter(asked);
+    let in_half = |(index, _): &(usize, &Fault)| options.half.is_none_or(|in_half| index % 2 == usize::from(in_half));
+    let all = if options.power { POWER_FAULTS } else { FAULTS };
+    let faults = || all.iter().enumerate().filter(in_half).map(|(_, fault)| fault).filter(is_selected);
     (0..options.repeat).flat_map(|_| faults()).collect()
 }
 
-/// Runs the suite and prints as it goes. The report tells whether it passed, and is written also when the run fails.
+/// Runs the suite and prints progress. The report has the verdict, and is also written if the run fails.
 ///
 /// # Errors
-/// If the report cannot be written, or no fault has the name that was asked for.
+/// If the report cannot be written, or no fault has the requested name.
 pub async fn run(options: &Options) -> Result<Report> {
     crate::workload::install_logging();
-    let chosen = chosen(options);
-    if chosen.is_empty() {
+    let faults = selected_faults(options);
+    if faults.is_empty() {
         let names: Vec<&str> = FAULTS.iter().map(|fault| fault.name).collect();
         bail!("no fault is named like that; there are: {}", names.join(", "));
     }
     let mut report = Report { engine: options.engine.to_string(), ..Report::default() };
-    let played = play(options, &chosen, &mut report).await;
-    if let Err(error) = &played {
-        say(&format!("{error:#}"));
+    let result = run_faults(options, &faults, &mut report).await;
+    if let Err(error) = &result {
+        print_progress(&format!("{error:#}"));
         report.count_error(error);
     }
-    say(&format!("{}\n{}", events_table(&report.events), summary_table(&report)));
-    say(&format!("{}\n{}: {}", report.conditions.line(), options.engine, report.summary()));
+    print_progress(&format!("{}\n{}", events_table(&report.events), summary_table(&report)));
+    print_progress(&format!("{}\n{}: {}", report.conditions.summary(), options.engine, report.summary()));
     if let Some(path) = &options.report {
         report.write(path)?;
     }
     Ok(report)
 }
 
-async fn play(options: &Options, chosen: &[&Fault], report: &mut Report) -> Result<()> {
-    let mut stage: Option<Stage> = None;
-    for fault in chosen {
-        let shape = Shape::of(options, fault);
-        if fault.network && !shape.namespaces {
-            say(&format!("{:<44} SKIPPED: cutting networks needs root", fault.name));
+async fn run_faults(options: &Options, faults: &[&Fault], report: &mut Report) -> Result<()> {
+    let mut testbed: Option<Testbed> = None;
+    for fault in faults {
+        let spec = TestbedSpec::of(options, fault);
+        if fault.network && !spec.namespaces {
+            print_progress(&format!("{:<44} SKIPPED: cutting networks needs root", fault.name));
             report.skipped += 1;
             continue;
         }
-        if stage.as_ref().is_some_and(|stage| stage.shape() != &shape)
-            && let Some(old) = stage.take()
+        if testbed.as_ref().is_some_and(|testbed| testbed.spec() != &spec)
+            && let Some(old) = testbed.take()
         {
-            old.end(report).await?;
+            old.shut_down(report).await?;
         }
-        let current = match &mut stage {
+        let current = match &mut testbed {
             Some(current) => current,
-            None => stage.insert(Box::pin(Stage::build(shape, options.seed)).await?),
+            None => testbed.insert(Box::pin(Testbed::build(spec, options.seed)).await?),
         };
         report.conditions = current.conditions().await;
-        let played = Box::pin(current.play(fault, report)).await;
-        say(&line(report.events.last()));
-        if let Err(error) = played {
-            say(&format!("{error:#}\nseed {}\n{}", options.seed, current.story().await));
-            if let Some(broken) = stage.take() {
-                broken.end(report).await?;
+        let result = Box::pin(current.run_fault(fault, report)).await;
+        print_progress(&format_event(report.events.last()));
+        if let Err(error) = result {
+            print_progress(&format!("{error:#}\nseed {}\n{}", options.seed, current.diagnostics().await));
+            if let Some(broken) = testbed.take() {
+                broken.shut_down(report).await?;
             }
         }
     }
-    match stage {
-        Some(stage) => stage.end(report).await,
+    match testbed {
+        Some(testbed) => testbed.shut_down(report).await,
         None => Ok(()),
     }
 }
 
-fn line(event: Option<&EventReport>) -> String {
+fn format_event(event: Option<&EventReport>) -> String {
     let Some(event) = event else { return String::new() };
-    let again = event.healthy_again_ms.map_or_else(|| "-".to_owned(), |ms| format!("{:.1} s", ms / 1000.0));
+    let recovery = event.healthy_again_ms.map_or_else(|| "-".to_owned(), |ms| format!("{:.1} s", ms / 1000.0));
     let change = format!("{} -> {}", event.member, event.successor);
-    format!("{:<44} gap {:>7.1} ms  {change:<9} healthy again {again:>7}  {}", event.kind, event.gap_ms, event.verdict)
+    format!("{:<44} gap {:>7.1} ms  {change:<9} healthy again {recovery:>7}  {}", event.kind, event.gap_ms, event.verdict)
 }
 
-/// Prints past the capture of the test harness: a suite of minutes that says nothing is no use.
-pub(crate) fn say(text: &str) {
+/// Prints past the test harness's output capture, so that a long suite shows progress.
+pub(crate) fn print_progress(text: &str) {
     let mut out = std::io::stdout().lock();
-    // Nobody listens any more: the run goes on, its report counts.
-    let _unheard = writeln!(out, "{text}").and_then(|()| out.flush());
+    // If stdout is closed, the run continues: the report is what counts.
+    let _ignored = writeln!(out, "{text}").and_then(|()| out.flush());
 }
 
 #[cfg(test)]
@@ -256,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_fault_has_a_name_of_its_own() {
+    fn fault_names_are_unique() {
         let names: BTreeSet<&str> = FAULTS.iter().map(|fault| fault.name).collect();
         assert_eq!(names.len(), FAULTS.len());
     }
@@ -277,18 +276,18 @@ mod tests {
             report: None,
             keep: false,
         };
-        chosen(&options).iter().map(|fault| fault.name).collect()
+        selected_faults(&options).iter().map(|fault| fault.name).collect()
     }
 
     #[test]
-    fn a_whole_name_asks_for_one_fault_and_a_part_for_all_that_have_it() {
+    fn only_option_matches_exact_name_or_else_substring() {
         assert_eq!(names(Some("server killed"), None, 2), ["server killed", "server killed"]);
         assert_eq!(names(Some("switchover"), None, 1), ["switchover there and back", "switchover, saturated"]);
         assert!(names(Some("no such fault"), None, 1).is_empty());
     }
 
     #[test]
-    fn two_halves_are_the_whole_catalogue() {
+    fn both_halves_cover_every_fault_once() {
         let halves: Vec<&str> = [0, 1].iter().flat_map(|half| names(None, Some(*half), 1)).collect();
         assert_eq!(halves.len(), FAULTS.len());
         assert_eq!(halves.into_iter().collect::<BTreeSet<_>>().len(), FAULTS.len());

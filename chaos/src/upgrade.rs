@@ -1,16 +1,16 @@
-//! An upgrade under load: a cluster that an older version started becomes one of this version, as the manual says it is done.
+//! Rolling upgrade under load, from an older Regent version to this one, following the manual.
 //!
 //! ```text
 //!   older regent on all members ─► agents, one by one ─► faults under the older supervisors
 //!     ─► supervisors and servers, one by one ─► a failover ─► TLS only
-//!     ─► all agents back, one by one ─► a failover ─► judge                                              (writers all the time)
+//!     ─► roll back all agents, one by one ─► a failover ─► verify                                        (writers all the time)
 //! ```
 //!
-//! Replicas come first, the primary last. The first agent is taken back once in between: it must read what the newer one has stored.
+//! Replicas come first, the primary last. The first agent is rolled back once, to check that it reads what the newer one stored.
 
 mod older_supervisors;
+mod replication_tls;
 mod servers;
-mod wired;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -24,36 +24,32 @@ use regent_core::view::ClusterView;
 use tokio::time::sleep;
 
 use crate::checker::largest_gap;
-use crate::cluster::{Cluster, member_of, run_shown};
+use crate::cluster::{Cluster, member_of, run_verbose};
 use crate::ensure_in_time;
-use crate::judge::Judge;
 use crate::options::ClusterOptions;
 use crate::record::Record;
 use crate::report::{EventReport, Report};
 use crate::verdict::{Verdict, worst};
-use crate::workload::{FIRST_TABLE, Load, Targets, Workload, check_after_timeout, prepare_table};
+use crate::verifier::Verifier;
+use crate::workload::{Load, TABLE_TIMEOUT, Targets, Workload, check_after_timeout, prepare_table};
 
-/// Longest time until three new members are healthy.
-const FIRST_HEALTH: Duration = Duration::from_secs(180);
-/// The same after a step, with a copy of the data in it.
-const HEALTH: Duration = Duration::from_secs(120);
-/// For replicas to apply what they received.
-const APPLIED: Duration = Duration::from_secs(60);
-/// For writes to go on once a step is done.
-const WRITES: Duration = Duration::from_secs(10);
-/// Between two looks.
-const POLL: Duration = Duration::from_millis(20);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(180);
+/// Time to become healthy after a step, which may include a reclone.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(120);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for writes to resume after a step.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Options of `regent-chaos upgrade`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// The cluster.
     #[command(flatten)]
     pub cluster: ClusterOptions,
-    /// The version of Regent that it starts with: a commit, whose programs are built once, or a directory with them.
+    /// The Regent version to start with: a commit, whose binaries are built once, or a directory with the binaries.
     #[arg(long, required_unless_present = "from_server")]
     pub from: Option<String>,
-    /// The version of the database servers that it starts with (`chaos/rootfs/versions.sh --list`); they become the newest.
+    /// The database server version to start with (`chaos/rootfs/versions.sh --list`). Servers are upgraded to the newest.
     #[arg(long, conflicts_with = "from")]
     pub from_server: Option<String>,
 }
@@ -62,99 +58,94 @@ struct Upgrade {
     cluster: Cluster,
     targets: Arc<Targets>,
     record: Arc<Record>,
-    judge: Judge,
+    verifier: Verifier,
     report: Report,
     older: PathBuf,
     newer: PathBuf,
 }
 
 /// Runs the scenario. It passes only if the primary changed where it had to and nothing was lost.
-///
-/// # Errors
-/// What went wrong, with the ends of the logs.
 pub async fn run(options: &Options) -> Result<Verdict> {
     let engine = options.cluster.engine;
     let Some(from) = &options.from else { return servers::run(options).await };
-    let older = programs(from)?;
+    let older = binary_dir(from)?;
     println!("Starting {} members of {engine} with the programs in {}.", options.cluster.members, older.display());
-    let newer = crate::cluster::regent_program()?;
+    let newer = crate::cluster::regent_binary()?;
     let cluster = options.cluster.builder()?.regent(older.join("regent")).start().await.context("start the cluster")?;
-    let mut upgrade = Upgrade::of(cluster, &newer).await?;
-    let played = upgrade.play(&older).await;
-    upgrade.end(played).await
+    let mut upgrade = Upgrade::new(cluster, &newer).await?;
+    let result = upgrade.run(&older).await;
+    upgrade.finish(result).await
 }
 
 /// The directory with `regent` and `regentctl` of a version.
-fn programs(from: &str) -> Result<PathBuf> {
+fn binary_dir(from: &str) -> Result<PathBuf> {
     let given = Path::new(from);
     if given.join("regent").is_file() {
         return given.canonicalize().with_context(|| format!("find {from}"));
     }
     let mut script = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("programs.sh"));
     script.arg(from);
-    Ok(run_shown(script).with_context(|| format!("build the programs of {from}"))?.trim().into())
+    Ok(run_verbose(script).with_context(|| format!("build the programs of {from}"))?.trim().into())
 }
 
-// === impl Upgrade ===
-
 impl Upgrade {
-    async fn of(cluster: Cluster, newer: &Path) -> Result<Self> {
-        let newer = cluster.bring(newer, "newer")?;
-        let older = cluster.first_program().to_owned();
+    async fn new(cluster: Cluster, newer: &Path) -> Result<Self> {
+        let newer = cluster.install_binary(newer, "newer")?;
+        let older = cluster.initial_binary().to_owned();
         let targets = Arc::new(Targets::of(&cluster)?);
-        let record = Arc::new(Record::create(cluster.base().join("acknowledgements"))?);
+        let record = Arc::new(Record::create(cluster.base_dir().join("acknowledgements"))?);
         let report = Report { engine: cluster.engine().to_string(), ..Report::default() };
-        Ok(Self { judge: Judge::new(&record), cluster, targets, record, report, older, newer })
+        Ok(Self { verifier: Verifier::new(&record), cluster, targets, record, report, older, newer })
     }
 
-    /// The verdict, with the ends of the logs where something failed.
-    async fn end(self, played: Result<()>) -> Result<Verdict> {
-        let failed = played.is_err() || !self.report.passed();
+    /// Shuts the cluster down and returns the verdict. Prints the log tails on failure.
+    async fn finish(self, result: Result<()>) -> Result<Verdict> {
+        let failed = result.is_err() || !self.report.passed();
         if failed {
-            eprintln!("{}", self.cluster.tails(40));
+            eprintln!("{}", self.cluster.log_tails(40));
             self.cluster.keep_files();
         }
-        let ended = self.cluster.shut_down().await;
-        Ok(self.report.verdict().and(Verdict::of(worst(played, ended))))
+        let shutdown = self.cluster.shut_down().await;
+        Ok(self.report.verdict().and(Verdict::of(worst(result, shutdown))))
     }
 
-    async fn play(&mut self, older: &Path) -> Result<()> {
-        let view = self.cluster.wait_healthy(FIRST_HEALTH).await?;
-        self.judge.learn(&view, &mut self.report);
-        prepare_table(&self.targets, FIRST_TABLE).await?;
+    async fn run(&mut self, older: &Path) -> Result<()> {
+        let view = self.cluster.wait_healthy(BOOTSTRAP_TIMEOUT).await?;
+        self.verifier.record_promotions(&view, &mut self.report);
+        prepare_table(&self.targets, TABLE_TIMEOUT).await?;
         let writers = Workload::start(&self.targets, &self.record, Load::light())?;
-        let steps = self.steps(&view).await;
+        let steps = self.run_steps(&view).await;
         let stopped = writers.stop().await;
         check_after_timeout(worst(steps, stopped), &self.cluster, &self.record).await?;
-        // Whoever still has the older tool sees the cluster.
+        // The older `regentctl` must still be able to list the cluster.
         let address = self.cluster.members().first().context("a member")?.api_address();
         let mut tool = Command::new(older.join("regentctl"));
         tool.args(["--address", &address, "list"]);
-        run_shown(tool).context("ask the new agents with the older regentctl")?;
-        self.judge().await
+        run_verbose(tool).context("ask the new agents with the older regentctl")?;
+        self.verify().await
     }
 
-    async fn steps(&mut self, view: &ClusterView) -> Result<()> {
+    async fn run_steps(&mut self, view: &ClusterView) -> Result<()> {
         let primary = view.primary.context("a healthy cluster has a primary")?;
         let order = self.order(primary);
         let (older, newer) = (self.older.clone(), self.newer.clone());
         let first = *order.first().context("a member")?;
-        self.agent("newer agent", first, &newer).await?;
-        self.agent("older agent again", first, &older).await?;
+        self.replace_agent("newer agent", first, &newer).await?;
+        self.replace_agent("older agent again", first, &older).await?;
         for id in &order {
-            self.agent("newer agent", *id, &newer).await?;
+            self.replace_agent("newer agent", *id, &newer).await?;
         }
         self.under_older_supervisors().await?;
         let primary = self.cluster.view().await?.primary.context("a healthy cluster has a primary")?;
         for id in self.order(primary) {
-            self.member(id).await?;
+            self.upgrade_member(id).await?;
         }
         self.failover().await?;
         let primary = self.cluster.view().await?.primary.context("a healthy cluster has a primary")?;
-        let took = wired::closes(&self.cluster, primary).await?;
-        println!("members are let in by TLS only   after {:.1} s", took.as_secs_f64());
+        let elapsed = replication_tls::wait_required(&self.cluster, primary).await?;
+        println!("members are let in by TLS only   after {:.1} s", elapsed.as_secs_f64());
         // The cluster view omits `server_tls`, but `hands_over` came with the same release.
-        self.back(primary, view.members.iter().any(|member| member.hands_over)).await
+        self.roll_back(primary, view.members.iter().any(|member| member.hands_over)).await
     }
 
     /// Replicas first, the primary last.
@@ -164,48 +155,49 @@ impl Upgrade {
         order
     }
 
-    /// The older agents again, which may know nothing of TLS between servers: nobody is shut out, now or by the next primary.
-    async fn back(&mut self, primary: MemberId, know_tls: bool) -> Result<()> {
+    /// Rolls back to the older agents, which may not support replication TLS. Neither this primary nor the next may lock a member
+    /// out.
+    async fn roll_back(&mut self, primary: MemberId, supports_tls: bool) -> Result<()> {
         let older = self.older.clone();
         for id in self.order(primary) {
-            if id == primary && !know_tls {
-                let took = wired::opens(&self.cluster, primary).await?;
-                println!("members are let in without TLS   after {:.1} s", took.as_secs_f64());
+            if id == primary && !supports_tls {
+                let elapsed = replication_tls::wait_optional(&self.cluster, primary).await?;
+                println!("members are let in without TLS   after {:.1} s", elapsed.as_secs_f64());
             }
-            self.agent("older agent again", id, &older).await?;
+            self.replace_agent("older agent again", id, &older).await?;
         }
         self.failover().await
     }
 
-    /// Another agent beside a server that runs on: nobody else is appointed.
-    async fn agent(&mut self, what: &str, id: MemberId, program: &Path) -> Result<()> {
+    /// Replaces the agent while its server keeps running. The primary must not change.
+    async fn replace_agent(&mut self, step: &str, id: MemberId, binary: &Path) -> Result<()> {
         let before = self.cluster.view().await?;
         let (at, at_ns) = (Instant::now(), self.record.now_ns());
-        if program == self.older {
-            self.cluster.take_agent_back(id, program)?;
+        if binary == self.older {
+            self.cluster.downgrade_agent(id, binary)?;
         } else {
-            self.cluster.replace_agent(id, program)?;
+            self.cluster.replace_agent(id, binary)?;
         }
-        self.answers(id, program, true).await?;
+        self.wait_ready(id, binary, true).await?;
         if before.primary == Some(id) {
-            // A lease that was lost would be over by now, and the server killed.
+            // Wait until an unrenewed lease would have expired and the server been killed.
             sleep(self.cluster.settings().lease() + Duration::from_secs(1)).await;
         }
-        let after = self.cluster.wait_healthy(HEALTH).await?;
-        self.done(what, id, &after, at, at_ns).await?;
-        let (was, is) = ((before.primary, before.epoch), (after.primary, after.epoch));
-        ensure!(was == is, "{what} of {id}: the primary changed from {was:?} to {is:?}: {}", after.status);
+        let after = self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
+        self.finish_step(step, id, &after, at, at_ns).await?;
+        let (old, new) = ((before.primary, before.epoch), (after.primary, after.epoch));
+        ensure!(old == new, "{step} of {id}: the primary changed from {old:?} to {new:?}: {}", after.status);
         Ok(())
     }
 
-    /// Another supervisor, with which the server is started anew; a primary hands over first.
-    async fn member(&mut self, id: MemberId) -> Result<()> {
+    /// Replaces the supervisor, which restarts the server. A primary switches over first.
+    async fn upgrade_member(&mut self, id: MemberId) -> Result<()> {
         let (at, at_ns) = (Instant::now(), self.record.now_ns());
         let newer = self.newer.clone();
         self.cluster.replace_member(id, &newer).await?;
-        self.answers(id, &newer, false).await?;
-        let after = self.cluster.wait_healthy(HEALTH).await?;
-        self.done("newer member", id, &after, at, at_ns).await
+        self.wait_ready(id, &newer, false).await?;
+        let after = self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
+        self.finish_step("newer member", id, &after, at, at_ns).await
     }
 
     async fn failover(&mut self) -> Result<()> {
@@ -213,50 +205,50 @@ impl Upgrade {
         let primary = before.primary.context("a healthy cluster has a primary")?;
         let at_ns = self.record.now_ns();
         let killed = self.cluster.kill_server(primary)?;
-        self.cluster.wait_served_after(before.epoch, self.cluster.patience()).await?;
-        let after = self.cluster.wait_healthy(HEALTH).await?;
-        self.done("server killed", primary, &after, killed.at, at_ns).await
+        self.cluster.wait_served_after(before.epoch, self.cluster.failover_timeout()).await?;
+        let after = self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
+        self.finish_step("server killed", primary, &after, killed.at, at_ns).await
     }
 
-    /// Waits until the agent of a member runs `program`, as does its supervisor if asked for, and knows its server and the leader:
-    /// what the others say of it may be older than the step.
-    async fn answers(&self, id: MemberId, program: &Path, agent_only: bool) -> Result<()> {
-        let deadline = Instant::now() + HEALTH;
+    /// Waits until the member's agent, and unless `agent_only` its supervisor, runs `binary` and sees its server and the leader.
+    /// It asks the member itself, because the views of other members may predate the step.
+    async fn wait_ready(&self, id: MemberId, binary: &Path, agent_only: bool) -> Result<()> {
+        let deadline = Instant::now() + HEALTH_TIMEOUT;
         let witness = self.cluster.member(id)?.witness;
-        let runs = |view: &ClusterView| member_of(view, id).is_some_and(|member| member.server == ServerStatus::Running);
-        let settled = |view: ClusterView| view.leader.is_some() && (witness || runs(&view));
-        while !self.cluster.runs(id, program, agent_only)? || !self.cluster.view_of(id).await.is_ok_and(settled) {
-            ensure_in_time!(Instant::now() < deadline, "{id} does not answer with {}", program.display());
-            sleep(POLL).await;
+        let is_running = |view: &ClusterView| member_of(view, id).is_some_and(|member| member.server == ServerStatus::Running);
+        let is_ready = |view: ClusterView| view.leader.is_some() && (witness || is_running(&view));
+        while !self.cluster.runs_binary(id, binary, agent_only)? || !self.cluster.view_of(id).await.is_ok_and(is_ready) {
+            ensure_in_time!(Instant::now() < deadline, "{id} does not answer with {}", binary.display());
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// Enters a step into the report, once writes go on.
-    async fn done(&mut self, what: &str, id: MemberId, after: &ClusterView, at: Instant, at_ns: u64) -> Result<()> {
+    /// Waits until writes resume, and adds the step to the report.
+    async fn finish_step(&mut self, step: &str, id: MemberId, after: &ClusterView, at: Instant, at_ns: u64) -> Result<()> {
         let healthy = at.elapsed().as_secs_f64();
         let healthy_ns = self.record.now_ns();
-        let deadline = Instant::now() + WRITES;
+        let deadline = Instant::now() + WRITE_TIMEOUT;
         while self.record.last_ack().is_none_or(|ack| ack.at_ns < healthy_ns) {
-            ensure_in_time!(Instant::now() < deadline, "{what} of {id}: nobody acknowledges writes any more");
-            sleep(POLL).await;
+            ensure_in_time!(Instant::now() < deadline, "{step} of {id}: nobody acknowledges writes any more");
+            sleep(POLL_INTERVAL).await;
         }
         let now_ns = self.record.now_ns();
         let gap_ms = largest_gap(&self.record.acks_since(at_ns), at_ns, now_ns).ms(now_ns);
-        self.judge.learn(after, &mut self.report);
-        let event = EventReport { kind: what.to_owned(), member: id.to_string(), gap_ms, ..EventReport::default() };
+        self.verifier.record_promotions(after, &mut self.report);
+        let event = EventReport { kind: step.to_owned(), member: id.to_string(), gap_ms, ..EventReport::default() };
         self.report.add(event, true);
-        self.judge.count(&mut self.report);
+        self.verifier.count_writes(&mut self.report);
         let primary = after.primary.map(|id| id.to_string()).unwrap_or_default();
-        println!("{what:<18} {id}   gap {gap_ms:7.1} ms   healthy after {healthy:5.1} s   primary {primary}");
+        println!("{step:<18} {id}   gap {gap_ms:7.1} ms   healthy after {healthy:5.1} s   primary {primary}");
         Ok(())
     }
 
-    async fn judge(&mut self) -> Result<()> {
-        self.judge.count(&mut self.report);
-        self.judge.find_writers(self.record.attempts()?.collect::<Result<_, _>>()?, &mut self.report);
+    async fn verify(&mut self) -> Result<()> {
+        self.verifier.count_writes(&mut self.report);
+        self.verifier.check_single_writer(self.record.attempts()?.collect::<Result<_, _>>()?, &mut self.report);
         let members: Vec<u64> = self.cluster.databases().map(|member| member.id.0).collect();
-        self.judge.compare(&self.targets, &members, APPLIED, &mut self.report).await?;
+        self.verifier.compare(&self.targets, &members, APPLY_TIMEOUT, &mut self.report).await?;
         let Report { acknowledged, lost, phantom, double_writers, .. } = &self.report;
         println!("{acknowledged} writes acknowledged: {lost} lost, {phantom} phantom, {double_writers} by a second writer");
         Ok(())

@@ -53,7 +53,7 @@ macro_rules! ensure_in_time {
 #[must_use]
 pub fn is_timeout(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
-        cause.is::<Timeout>() || cause.is::<Elapsed>() || matches!(cause.downcast_ref(), Some(SessionError::Late(_)))
+        cause.is::<Timeout>() || cause.is::<Elapsed>() || matches!(cause.downcast_ref(), Some(SessionError::TimedOut(_)))
     })
 }
 
@@ -63,8 +63,8 @@ pub fn is_timeout(error: &anyhow::Error) -> bool {
 /// The first failure, or else the first timeout.
 pub fn worst<T>(first: Result<T>, second: Result<()>) -> Result<T> {
     match (first, second) {
-        (Err(late), Err(failure)) if is_timeout(&late) && !is_timeout(&failure) => {
-            Err(failure.context(format!("after a timeout ({late:#})")))
+        (Err(timeout), Err(failure)) if is_timeout(&timeout) && !is_timeout(&failure) => {
+            Err(failure.context(format!("after a timeout ({timeout:#})")))
         }
         (first, second) => first.and_then(|value| second.map(|()| value)),
     }
@@ -142,26 +142,26 @@ mod tests {
 
     use super::*;
 
-    fn late() -> Result<()> {
+    fn timed_out() -> Result<()> {
         Err(Timeout("no primary".into()).into())
     }
 
-    fn lost() -> Result<()> {
+    fn data_loss() -> Result<()> {
         Err(anyhow!("3 acknowledged rows are lost"))
     }
 
     #[test]
-    fn the_type_makes_a_timeout_and_the_wording_does_not() {
-        assert_eq!(Verdict::of(late().context("round 2")), Verdict::TimedOut("round 2: no primary".into()));
+    fn timeout_is_classified_by_type_not_message() {
+        assert_eq!(Verdict::of(timed_out().context("round 2")), Verdict::TimedOut("round 2: no primary".into()));
         assert_eq!(Verdict::of(Err(anyhow!("timed out"))), Verdict::Failed("timed out".into()));
     }
 
     #[test]
     fn a_run_that_timed_out_and_lost_data_has_failed() {
-        assert_eq!(Verdict::of(late()).and(Verdict::of(lost())), Verdict::of(lost()));
-        assert!(matches!(Verdict::of(worst(late(), lost())), Verdict::Failed(_)));
-        assert!(matches!(Verdict::of(worst(lost(), late())), Verdict::Failed(_)));
-        assert_eq!(Verdict::of(worst(Ok(()), late())), Verdict::of(late()));
+        assert_eq!(Verdict::of(timed_out()).and(Verdict::of(data_loss())), Verdict::of(data_loss()));
+        assert!(matches!(Verdict::of(worst(timed_out(), data_loss())), Verdict::Failed(_)));
+        assert!(matches!(Verdict::of(worst(data_loss(), timed_out())), Verdict::Failed(_)));
+        assert_eq!(Verdict::of(worst(Ok(()), timed_out())), Verdict::of(timed_out()));
     }
 
     #[test]

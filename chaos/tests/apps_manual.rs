@@ -33,7 +33,7 @@ fn every_recipe_is_quoted_from_the_suite() {
 }
 
 #[test]
-fn an_edited_recipe_is_noticed() {
+fn edited_recipe_is_reported_as_outdated() {
     assert_eq!(
         outdated(&PAGE.replace("server_login_retry = 0", "server_login_retry = 15")),
         ["pgbouncer.ini", "pgbouncer-proxy.ini"]

@@ -1,28 +1,28 @@
-//! The manual can be followed: every link leads to a page and a heading that are there.
+//! Checks that every link in the manual points to an existing page and heading.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The folder that holds the whole project.
+/// The repository root.
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().expect("the project's folder")
 }
 
-/// Pages for people, by their path below the root.
+/// The Markdown pages, by path.
 fn pages(root: &Path) -> BTreeMap<PathBuf, String> {
     let sections = fs::read_dir(root.join("docs")).expect("the manual").flatten().map(|entry| entry.path());
-    let others = ["", "docs", "charts/regent", "charts/regent-database"].map(|folder| root.join(folder));
-    let folders = sections.filter(|path| path.is_dir()).chain(others);
-    let files = folders.flat_map(|folder| fs::read_dir(folder).expect("a folder with pages"));
-    let pages = files.flatten().map(|entry| entry.path()).filter(|path| path.extension().is_some_and(|end| end == "md"));
+    let others = ["", "docs", "charts/regent", "charts/regent-database"].map(|dir| root.join(dir));
+    let dirs = sections.filter(|path| path.is_dir()).chain(others);
+    let files = dirs.flat_map(|dir| fs::read_dir(dir).expect("a folder with pages"));
+    let pages = files.flatten().map(|entry| entry.path()).filter(|path| path.extension().is_some_and(|ext| ext == "md"));
     pages.map(|path| (path.clone(), fs::read_to_string(path).expect("a page"))).collect()
 }
 
 /// The name by which a heading is linked.
 fn anchor(heading: &str) -> String {
-    let kept = heading.to_lowercase().chars().filter(|c| c.is_alphanumeric() || "-_ ".contains(*c)).collect::<String>();
-    kept.replace(' ', "-")
+    let slug = heading.to_lowercase().chars().filter(|c| c.is_alphanumeric() || "-_ ".contains(*c)).collect::<String>();
+    slug.replace(' ', "-")
 }
 
 fn anchors(page: &str) -> BTreeSet<String> {
@@ -30,14 +30,14 @@ fn anchors(page: &str) -> BTreeSet<String> {
     lines.map(|line| anchor(line.trim_start_matches('#').trim())).collect()
 }
 
-/// What stands in `](…)`, but for addresses elsewhere.
+/// The targets of Markdown links, except external URLs.
 fn links(page: &str) -> impl Iterator<Item = &str> {
-    let ends = page.split("](").skip(1).filter_map(|rest| rest.split_once(')'));
-    ends.map(|(link, _)| link).filter(|link| !link.contains("://") && !link.contains(' '))
+    let targets = page.split("](").skip(1).filter_map(|rest| rest.split_once(')'));
+    targets.map(|(link, _)| link).filter(|link| !link.contains("://") && !link.contains(' '))
 }
 
 #[test]
-fn every_link_in_the_manual_leads_somewhere() {
+fn manual_has_no_broken_links() {
     let root = root();
     let pages = pages(&root);
     assert!(pages.len() > 20, "only {} pages were found", pages.len());
@@ -45,11 +45,11 @@ fn every_link_in_the_manual_leads_somewhere() {
     for (path, text) in &pages {
         for link in links(text) {
             let (file, heading) = link.split_once('#').unwrap_or((link, ""));
-            let folder = path.parent().expect("a page lies in a folder");
-            let target = if file.is_empty() { Ok(path.clone()) } else { folder.join(file).canonicalize() };
-            let there = target
+            let dir = path.parent().expect("a page lies in a folder");
+            let target = if file.is_empty() { Ok(path.clone()) } else { dir.join(file).canonicalize() };
+            let exists = target
                 .is_ok_and(|target| heading.is_empty() || pages.get(&target).is_some_and(|page| anchors(page).contains(heading)));
-            if !there {
+            if !exists {
                 broken.push(format!("{}: {link}", path.strip_prefix(&root).unwrap_or(path).display()));
             }
         }

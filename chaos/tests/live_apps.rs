@@ -9,7 +9,7 @@ use regent_chaos::verdict::Verdict;
 
 #[test]
 fn stock_pools_recover_by_themselves_and_lose_nothing() {
-    let Some(_turn) = common::turn("live apps") else { return };
+    let Some(_lock) = common::lock("live apps") else { return };
     let verdicts = common::engines().into_iter().map(|engine| {
         let mut apps = Command::new(env!("CARGO_BIN_EXE_regent-chaos"));
         // The long lease keeps a slow machine from causing failovers of its own.

@@ -2,8 +2,8 @@
 
 #[path = "live/common.rs"]
 mod common;
-#[path = "live/scene.rs"]
-mod scene;
+#[path = "live/scenario.rs"]
+mod scenario;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,29 +15,29 @@ use regent_chaos::record::Record;
 use regent_chaos::verdict::{Timeout, Verdict};
 use regent_chaos::workload::{Load, Session, TABLE, Targets, Workload, check_after_timeout, prepare_table, verify};
 
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 async fn write_rows(targets: &Arc<Targets>, record: &Arc<Record>) -> Result<()> {
-    prepare_table(targets, PATIENCE).await?;
-    let (writers, began) = (Workload::start(targets, record, Load::light())?, Instant::now());
+    prepare_table(targets, TIMEOUT).await?;
+    let (writers, started) = (Workload::start(targets, record, Load::light())?, Instant::now());
     while record.totals().acked < 20 {
-        ensure_in_time!(began.elapsed() < PATIENCE, "writes are not acknowledged");
+        ensure_in_time!(started.elapsed() < TIMEOUT, "writes are not acknowledged");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     writers.stop().await
 }
 
 async fn delete_an_acknowledged_row(cluster: &Cluster) -> Result<()> {
-    let primary = cluster.wait_healthy(PATIENCE).await?.primary.context("find the primary")?;
+    let primary = cluster.wait_healthy(TIMEOUT).await?.primary.context("find the primary")?;
     let targets = Arc::new(Targets::of(cluster)?);
-    let record = Arc::new(Record::create(cluster.base().join("ack-record"))?);
+    let record = Arc::new(Record::create(cluster.base_dir().join("ack-record"))?);
     write_rows(&targets, &record).await?;
     let after_timeout = async || Verdict::of(check_after_timeout(Err(Timeout("staged".into()).into()), cluster, &record).await);
     let intact = after_timeout().await;
     ensure!(intact == Verdict::TimedOut("staged".into()), "with every row present: {intact}");
 
     let id = record.outcomes().acked_between(0, record.newest_id()).next().context("find an acknowledged row")?;
-    let mut session = Session::open(&targets, targets.members[0].router, PATIENCE).await?;
+    let mut session = Session::open(&targets, targets.members[0].router, TIMEOUT).await?;
     session.execute(format!("DELETE FROM {TABLE} WHERE id = {id}")).await?;
     let verified = verify(&targets, &record, &[primary.0], 0, Duration::from_secs(1)).await?;
     ensure!(verified[0].presence.lost == 1, "the deleted row was not found: {verified:?}");
@@ -48,7 +48,7 @@ async fn delete_an_acknowledged_row(cluster: &Cluster) -> Result<()> {
 
 #[test]
 fn a_lost_row_is_found_and_turns_a_timeout_into_a_failure() {
-    scene::on_each_engine(
+    scenario::on_each_engine(
         "live checker",
         |engine| Cluster::builder(engine).profile(Profile::Default),
         delete_an_acknowledged_row,

@@ -1,16 +1,16 @@
-//! All keys of a cluster are changed while clients write: nothing acknowledged is lost, nobody takes over, and whoever has only the old
-//! keys is out. So is a member that was removed, and whoever merely answers at a member's address; one that is faulty harms no other.
+//! Rotates all credentials under load: no acknowledged write is lost, no failover happens, and the old credentials stop working.
+//! Removed members and foreign servers at a member's address are rejected too, and a faulty member cannot harm the others.
 
 #[path = "live/common.rs"]
 mod common;
 #[path = "live/database_ca.rs"]
 mod database_ca;
-#[path = "live/large.rs"]
-mod large;
-#[path = "live/scene.rs"]
-mod scene;
-#[path = "live/stranger.rs"]
-mod stranger;
+#[path = "live/foreign_server.rs"]
+mod foreign_server;
+#[path = "live/large_requests.rs"]
+mod large_requests;
+#[path = "live/scenario.rs"]
+mod scenario;
 
 use std::fs;
 use std::net::SocketAddr;
@@ -23,104 +23,106 @@ use anyhow::{Context as _, Result, bail, ensure};
 use regent_chaos::cluster::{Cluster, Profile};
 use regent_chaos::ensure_in_time;
 use regent_chaos::record::Record;
-use regent_chaos::workload::{FIRST_TABLE, Load, Session, Targets, Workload, prepare_table, verify};
+use regent_chaos::workload::{Load, Session, TABLE_TIMEOUT, Targets, Workload, prepare_table, verify};
 use regent_consensus::{Tls, certs};
 use regent_core::message::{Join, JoinReply, PeerReply, PeerRequest};
 use regent_core::state::MemberInfo;
 use regent_core::{EngineKind, MemberId};
 
-/// For every agent to have taken new files.
-const TAKEN: Duration = Duration::from_secs(60);
-/// For one login.
-const LOGIN: Duration = Duration::from_secs(2);
-/// For clients to write before, between and after the steps.
-const WRITES: Duration = Duration::from_secs(2);
-/// Longest pause between two acknowledged writes of one client, while nothing but keys is changed.
-const GAP_MS: u64 = 1500;
+/// Time for every agent to load new files.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long clients write before, between and after the steps.
+const WRITE_PERIOD: Duration = Duration::from_secs(2);
+/// Longest allowed pause between two acknowledged writes of one client during the rotation.
+const MAX_GAP_MS: u64 = 1500;
 
-/// Something that needs a right and disturbs nobody.
+/// A harmless command that needs authorization.
 const CHANGE: [&str; 3] = ["config", "set", "failover.max_lag=7"];
 
-/// `regentctl` beside the agent's program, asking these members.
-fn ask(addresses: &str, arguments: &[&str]) -> Result<Output> {
-    let me = std::env::current_exe().context("find this program")?;
-    let program = me.ancestors().nth(2).context("the directory of programs")?.join("regentctl");
-    let mut command = Command::new(&program);
+/// Runs the `regentctl` next to the agent binary against these addresses.
+fn regentctl_at(addresses: &str, arguments: &[&str]) -> Result<Output> {
+    let test_binary = std::env::current_exe().context("find this program")?;
+    let binary = test_binary.ancestors().nth(2).context("the directory of programs")?.join("regentctl");
+    let mut command = Command::new(&binary);
     command.args(["--address", addresses]).args(arguments).env("HOME", "/nowhere");
-    command.output().with_context(|| format!("run {}", program.display()))
+    command.output().with_context(|| format!("run {}", binary.display()))
 }
 
 fn regentctl(cluster: &Cluster, arguments: &[&str]) -> Result<Output> {
     let addresses: Vec<String> = cluster.members().iter().map(regent_chaos::cluster::Member::api_address).collect();
-    ask(&addresses.join(","), arguments)
+    regentctl_at(&addresses.join(","), arguments)
 }
 
-fn done(output: &Output) -> Result<String> {
+fn ok_stdout(output: &Output) -> Result<String> {
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     ensure!(output.status.success(), "{}: {out}{err}", output.status);
     Ok(out.into_owned())
 }
 
-fn path(path: &Path) -> Result<&str> {
+fn path_str(path: &Path) -> Result<&str> {
     path.to_str().context("a path of plain text")
 }
 
-async fn everything_is_changed(cluster: &Cluster, record: Arc<Record>) -> Result<()> {
+async fn rotate_credentials(cluster: &Cluster, record: Arc<Record>) -> Result<()> {
     let before = cluster.wait_bootstrapped().await?;
     let targets = Arc::new(Targets::of(cluster)?);
-    prepare_table(&targets, FIRST_TABLE).await?;
+    prepare_table(&targets, TABLE_TIMEOUT).await?;
     let workload = Workload::start(&targets, &record, Load::light())?;
-    tokio::time::sleep(WRITES).await;
-    let began = record.now_ns();
+    tokio::time::sleep(WRITE_PERIOD).await;
+    let start_ns = record.now_ns();
 
-    new_ca(cluster).await?;
-    new_token(cluster)?;
-    new_passwords(cluster, &targets).await?;
+    rotate_ca(cluster).await?;
+    rotate_token(cluster)?;
+    rotate_passwords(cluster, &targets).await?;
 
-    tokio::time::sleep(WRITES).await;
-    let acks = record.acks_since(began);
+    tokio::time::sleep(WRITE_PERIOD).await;
+    let acks = record.acks_since(start_ns);
     let gap = acks.windows(2).map(|pair| pair[1].at_ns - pair[0].at_ns).max().unwrap_or(u64::MAX) / 1_000_000;
     workload.stop().await?;
-    let after = cluster.wait_healthy(cluster.patience()).await?;
+    let after = cluster.wait_healthy(cluster.failover_timeout()).await?;
     ensure!((after.epoch, after.primary) == (before.epoch, before.primary), "somebody took over: {:?}", after.history.last());
-    for one in verify(&targets, &record, &[1, 2, 3], 0, Duration::from_secs(120)).await? {
-        one.ensure_intact()?;
+    for rows in verify(&targets, &record, &[1, 2, 3], 0, Duration::from_secs(120)).await? {
+        rows.ensure_intact()?;
     }
-    common::say(&format!("{} writes acknowledged, 0 lost, no failover, longest gap {gap} ms", record.totals().acked));
-    ensure_in_time!(gap < GAP_MS, "clients waited for {gap} ms");
+    common::log(&format!("{} writes acknowledged, 0 lost, no failover, longest gap {gap} ms", record.totals().acked));
+    ensure_in_time!(gap < MAX_GAP_MS, "clients waited for {gap} ms");
     database_ca::verifies_every_member(cluster).await?;
     Ok(())
 }
 
-/// Changes a setting with the certificate that lies under this name in a directory.
-fn by_certificate(cluster: &Cluster, at: MemberId, dir: &Path, name: &str) -> Result<Output> {
+/// Changes a setting, authenticating with the certificate `name` in `dir`.
+fn change_with_cert(cluster: &Cluster, member: MemberId, dir: &Path, name: &str) -> Result<Output> {
     let file = |name: String| dir.join(name).display().to_string();
     let (ca, cert, key) = (file("ca.pem".to_owned()), file(format!("{name}.pem")), file(format!("{name}.key")));
-    let server = format!("regent-{at}");
+    let server = format!("regent-{member}");
     let tls = ["--cacert", &ca, "--cert", &cert, "--key", &key, "--server-name", &server];
-    ask(&cluster.member(at)?.api_address(), &[&tls[..], &CHANGE].concat())
+    regentctl_at(&cluster.member(member)?.api_address(), &[&tls[..], &CHANGE].concat())
 }
 
-/// A member's certificate gives a right, and none once the member was removed.
-async fn who_was_removed_is_out(cluster: &Cluster) -> Result<()> {
+/// A member's certificate authorizes changes only until the member is removed.
+async fn removed_member_is_rejected(cluster: &Cluster) -> Result<()> {
     let primary = cluster.wait_bootstrapped().await?.primary.context("a primary")?;
-    let gone = (1..=3).map(MemberId).find(|id| *id != primary).context("a replica")?;
-    let name = cluster.member(gone)?.name.clone();
-    let by_its_own = || by_certificate(cluster, primary, &cluster.tls_dir(), &name);
-    done(&by_its_own()?).context("a member's certificate is good")?;
+    let removed = (1..=3).map(MemberId).find(|id| *id != primary).context("a replica")?;
+    let name = cluster.member(removed)?.name.clone();
+    let try_change = || change_with_cert(cluster, primary, &cluster.tls_dir(), &name);
+    ok_stdout(&try_change()?).context("a member's certificate is good")?;
     let token = cluster.token_file();
-    done(&regentctl(cluster, &["--token-file", path(&token)?, "member", "remove", &name, "--force", "--yes"])?)?;
-    let refused = by_its_own()?;
+    ok_stdout(&regentctl(cluster, &["--token-file", path_str(&token)?, "member", "remove", &name, "--force", "--yes"])?)?;
+    let refused = try_change()?;
     ensure!(refused.status.code() == Some(4), "the certificate of a removed member changes the cluster: {refused:?}");
-    takes_nobody_in(cluster, gone).await
+    check_join_refused(cluster, removed).await
 }
 
-/// Whoever could be taken in by it under another name would be back, with all rights.
-async fn takes_nobody_in(cluster: &Cluster, gone: MemberId) -> Result<()> {
-    let files = certs::files(&cluster.tls_dir(), gone);
+/// If a removed member could join under another name, it would regain all privileges.
+async fn check_join_refused(cluster: &Cluster, removed: MemberId) -> Result<()> {
+    let files = certs::files(&cluster.tls_dir(), removed);
     let tls = Tls::load(&files.ca, &files.cert, &files.key)?;
-    let info =
-        MemberInfo { name: "somebody".to_owned(), peer_address: cluster.member(gone)?.peer_address(), ..MemberInfo::default() };
+    let info = MemberInfo {
+        name: "somebody".to_owned(),
+        peer_address: cluster.member(removed)?.peer_address(),
+        ..MemberInfo::default()
+    };
     let join = Join {
         directory: 7,
         id: None,
@@ -131,82 +133,87 @@ async fn takes_nobody_in(cluster: &Cluster, gone: MemberId) -> Result<()> {
         knows_stall_tolerance: true,
     };
     let request = PeerRequest::Join(Box::new(join));
-    let until = Instant::now() + TAKEN;
+    let deadline = Instant::now() + RELOAD_TIMEOUT;
     loop {
-        for member in cluster.members().iter().filter(|member| member.id != gone) {
-            let asked = regent_consensus::ask(&tls, &member.peer_address(), &request, LOGIN).await.map_err(anyhow::Error::msg)?;
-            match asked.into_iter().next() {
-                Some((_, Ok(PeerReply::Failed(why)))) if why.contains("was removed") => {
-                    return reads_no_details(&tls, &member.peer_address()).await;
+        for member in cluster.members().iter().filter(|member| member.id != removed) {
+            let replies = regent_consensus::call_address(&tls, &member.peer_address(), &request, LOGIN_TIMEOUT)
+                .await
+                .map_err(anyhow::Error::msg)?;
+            match replies.into_iter().next() {
+                Some((_, Ok(PeerReply::Failed(reason)))) if reason.contains("was removed") => {
+                    return check_details_withheld(&tls, &member.peer_address()).await;
                 }
-                // Others than the leader know nothing, and it may be a new one.
+                // Only the leader can answer, and it may have just been elected.
                 None | Some((_, Err(_) | Ok(PeerReply::Join(JoinReply::NotYet(_))))) => {}
                 Some((_, Ok(reply))) => bail!("the certificate of a removed member takes somebody in: {reply:?}"),
             }
         }
-        ensure_in_time!(Instant::now() < until, "nobody says what becomes of the question to be taken in");
+        ensure_in_time!(Instant::now() < deadline, "nobody says what becomes of the question to be taken in");
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
 }
 
-async fn reads_no_details(removed: &Tls, peer: &str) -> Result<()> {
-    let asked = regent_consensus::ask(removed, peer, &PeerRequest::ClusterStatus, LOGIN).await.map_err(anyhow::Error::msg)?;
-    let Some((_, Ok(PeerReply::Cluster(view)))) = asked.first() else { bail!("a removed member gets no status: {asked:?}") };
+async fn check_details_withheld(removed: &Tls, peer: &str) -> Result<()> {
+    let replies = regent_consensus::call_address(removed, peer, &PeerRequest::ClusterStatus, LOGIN_TIMEOUT)
+        .await
+        .map_err(anyhow::Error::msg)?;
+    let Some((_, Ok(PeerReply::Cluster(view)))) = replies.first() else { bail!("a removed member gets no status: {replies:?}") };
     ensure!(view.status.contains("details withheld"), "a removed member reads the details: {}", view.status);
     Ok(())
 }
 
-/// One member is away meanwhile, and comes back by the new files.
-async fn new_ca(cluster: &Cluster) -> Result<()> {
-    let (tls, stolen) = (cluster.tls_dir(), cluster.base().join("stolen"));
+/// One member is down during the rotation and rejoins with the new files.
+async fn rotate_ca(cluster: &Cluster) -> Result<()> {
+    let (tls, stolen) = (cluster.tls_dir(), cluster.base_dir().join("stolen"));
     fs::create_dir(&stolen)?;
     for file in ["ca.pem", "client.pem", "client.key"] {
         fs::copy(tls.join(file), stolen.join(file))?;
     }
     let primary = cluster.primary().await?;
-    let away = (1..=3).map(MemberId).find(|id| *id != primary).context("a replica")?;
-    let name = cluster.member(away)?.name.clone();
-    let by_the_stolen = || by_certificate(cluster, primary, &stolen, "client");
-    done(&by_the_stolen()?).context("the certificate is good before")?;
+    let stopped = (1..=3).map(MemberId).find(|id| *id != primary).context("a replica")?;
+    let name = cluster.member(stopped)?.name.clone();
+    let try_stolen = || change_with_cert(cluster, primary, &stolen, "client");
+    ok_stdout(&try_stolen()?).context("the certificate is good before")?;
 
-    cluster.stop_member(away)?;
-    let dir = path(&tls)?;
-    let refused = regentctl(cluster, &["certs", "rotate", "--dir", dir, "--yes", "--without", &name, "--dry-run"])?;
-    ensure!(done(&refused)?.contains("would create a new CA"), "{refused:?}");
+    cluster.stop_member(stopped)?;
+    let dir = path_str(&tls)?;
+    let output = regentctl(cluster, &["certs", "rotate", "--dir", dir, "--yes", "--without", &name, "--dry-run"])?;
+    ensure!(ok_stdout(&output)?.contains("would create a new CA"), "{output:?}");
     let rotated = regentctl(cluster, &["certs", "rotate", "--dir", dir, "--yes", "--without", &name, "--wait", "60s"])?;
-    let said = done(&rotated)?;
-    ensure!(said.contains("all members trust only CA"), "{said}");
-    cluster.start_member(away)?;
+    let stdout = ok_stdout(&rotated)?;
+    ensure!(stdout.contains("all members trust only CA"), "{stdout}");
+    cluster.start_member(stopped)?;
     let one_ca = |view: &regent_core::view::ClusterView| {
-        let mut cas = view.members.iter().filter_map(|member| member.certificate.as_ref().map(|has| has.believes.clone()));
+        let mut cas = view.members.iter().filter_map(|member| member.certificate.as_ref().map(|cert| cert.believes.clone()));
         let first = cas.next();
         view.members.len() == 3 && first.as_ref().is_some_and(|first| first.len() == 1) && cas.all(|other| Some(other) == first)
     };
-    cluster.wait_until("all members to believe the new CA alone", TAKEN, one_ca).await?;
-    cluster.wait_healthy(cluster.patience()).await?;
-    let refused = by_the_stolen()?;
-    ensure!(!refused.status.success(), "the old CA's certificate still changes the cluster");
+    cluster.wait_until("all members to believe the new CA alone", RELOAD_TIMEOUT, one_ca).await?;
+    cluster.wait_healthy(cluster.failover_timeout()).await?;
+    let output = try_stolen()?;
+    ensure!(!output.status.success(), "the old CA's certificate still changes the cluster");
     Ok(())
 }
 
-fn new_token(cluster: &Cluster) -> Result<()> {
-    let (file, old) = (cluster.token_file(), cluster.base().join("old-token"));
+fn rotate_token(cluster: &Cluster) -> Result<()> {
+    let (file, old) = (cluster.token_file(), cluster.base_dir().join("old-token"));
     fs::copy(&file, &old)?;
-    let by = |token: &Path| -> Result<Output> { regentctl(cluster, &[&["--token-file", path(token)?][..], &CHANGE].concat()) };
-    done(&by(&old)?).context("the token is good before")?;
+    let try_token =
+        |token: &Path| -> Result<Output> { regentctl(cluster, &[&["--token-file", path_str(token)?][..], &CHANGE].concat()) };
+    ok_stdout(&try_token(&old)?).context("the token is good before")?;
     let new = "0123456789abcdef0123456789abcdef";
     fs::write(&file, format!("{new}\n{}", fs::read_to_string(&old)?))?;
     for token in [&old, &file] {
-        done(&by(token)?).context("both tokens are good meanwhile")?;
+        ok_stdout(&try_token(token)?).context("both tokens are good meanwhile")?;
     }
     fs::write(&file, new)?;
-    done(&by(&file)?).context("the new token is good after")?;
-    ensure!(by(&old)?.status.code() == Some(4), "the old token is good after");
+    ok_stdout(&try_token(&file)?).context("the new token is good after")?;
+    ensure!(try_token(&old)?.status.code() == Some(4), "the old token is good after");
     Ok(())
 }
 
-/// The members' files are one here; the accounts are in force when the server refuses the old password.
-async fn new_passwords(cluster: &Cluster, targets: &Targets) -> Result<()> {
+/// All members share the password files here. The rotation is complete when the server refuses the old password.
+async fn rotate_passwords(cluster: &Cluster, targets: &Targets) -> Result<()> {
     let file = |name: &str| cluster.token_file().with_file_name(name);
     let (admin, replication) = (file("admin"), file("replication"));
     let old = fs::read_to_string(&replication)?.trim().to_owned();
@@ -220,18 +227,20 @@ async fn new_passwords(cluster: &Cluster, targets: &Targets) -> Result<()> {
         database: database.to_owned(),
         ..targets.clone()
     };
-    let by_old = login(&old);
-    Session::open(&by_old, address, LOGIN).await.context("log in with the old password")?;
-    let files = ["passwords", "rotate", "--yes", "--file", path(&admin)?, "--file", path(&replication)?];
-    done(&regentctl(cluster, &files)?)?;
+    let old_login = login(&old);
+    Session::open(&old_login, address, LOGIN_TIMEOUT).await.context("log in with the old password")?;
+    let args = ["passwords", "rotate", "--yes", "--file", path_str(&admin)?, "--file", path_str(&replication)?];
+    ok_stdout(&regentctl(cluster, &args)?)?;
     let new = fs::read_to_string(&replication)?.lines().next().unwrap_or_default().to_owned();
     ensure!(new != old, "no new password was made");
-    let by_new = login(&new);
-    let until = Instant::now() + TAKEN;
-    while Session::open(&by_new, address, LOGIN).await.is_err() || Session::open(&by_old, address, LOGIN).await.is_ok() {
+    let new_login = login(&new);
+    let deadline = Instant::now() + RELOAD_TIMEOUT;
+    while Session::open(&new_login, address, LOGIN_TIMEOUT).await.is_err()
+        || Session::open(&old_login, address, LOGIN_TIMEOUT).await.is_ok()
+    {
         ensure_in_time!(
-            Instant::now() < until,
-            "the accounts have not changed after {TAKEN:?}: {:?}",
+            Instant::now() < deadline,
+            "the accounts have not changed after {RELOAD_TIMEOUT:?}: {:?}",
             cluster.view().await?.members
         );
         tokio::time::sleep(Duration::from_millis(300)).await;
@@ -240,38 +249,38 @@ async fn new_passwords(cluster: &Cluster, targets: &Targets) -> Result<()> {
 }
 
 #[test]
-fn every_key_is_changed_while_clients_write() {
+fn every_key_is_rotated_while_clients_write() {
     let cluster = |engine| Cluster::builder(engine).profile(Profile::Default);
-    scene::on_each_engine("live keys", cluster, scene::recorded(everything_is_changed));
+    scenario::on_each_engine("live keys", cluster, scenario::recorded(rotate_credentials));
 }
 
 #[test]
-fn a_removed_members_certificate_opens_nothing() {
+fn a_removed_members_certificate_is_rejected() {
     let cluster = |engine| Cluster::builder(engine).profile(Profile::Default);
-    // It is the agents' doing, whatever the engine.
-    scene::on(&common::engines()[..1], "live removal", cluster, who_was_removed_is_out);
+    // The agents enforce this, so one engine is enough.
+    scenario::on_engines(&common::engines()[..1], "live removal", cluster, removed_member_is_rejected);
 }
 
-async fn a_stranger_answers(cluster: &Cluster) -> Result<()> {
+async fn foreign_server_at_member_address(cluster: &Cluster) -> Result<()> {
     cluster.wait_bootstrapped().await?;
-    done(&regentctl(cluster, &["--token-file", path(&cluster.token_file())?, "pause"])?)?;
-    stranger::hears_nothing(cluster).await
+    ok_stdout(&regentctl(cluster, &["--token-file", path_str(&cluster.token_file())?, "pause"])?)?;
+    foreign_server::check_no_credentials_leak(cluster).await
 }
 
 #[test]
-fn who_merely_answers_at_a_stopped_members_address_hears_no_name() {
+fn foreign_server_at_member_address_receives_no_user_name() {
     let cluster = |engine| Cluster::builder(engine).profile(Profile::Default);
-    scene::on_each_engine("live stranger", cluster, a_stranger_answers);
+    scenario::on_each_engine("live stranger", cluster, foreign_server_at_member_address);
 }
 
-async fn a_member_is_faulty(cluster: &Cluster) -> Result<()> {
-    let most = large::bear(cluster).await?;
-    common::say(&format!("large requests of one member: its agent takes at most {most:.0} MiB"));
+async fn faulty_member(cluster: &Cluster) -> Result<()> {
+    let peak = large_requests::check_memory_limit(cluster).await?;
+    common::log(&format!("large requests of one member: its agent takes at most {peak:.0} MiB"));
     Ok(())
 }
 
 #[test]
-fn large_requests_of_one_member_do_not_fill_anothers_memory() {
+fn large_requests_from_a_peer_do_not_exhaust_agent_memory() {
     let cluster = |engine| Cluster::builder(engine).profile(Profile::Default);
-    scene::on(&common::engines()[..1], "live large requests", cluster, a_member_is_faulty);
+    scenario::on_engines(&common::engines()[..1], "live large requests", cluster, faulty_member);
 }

@@ -1,9 +1,9 @@
-//! The live suite on MariaDB: real servers, real faults. Prints one line a fault; takes some minutes.
+//! The live suite on MariaDB: real servers, real faults. Prints one line per fault and takes several minutes.
 
 #[path = "live/suite.rs"]
 mod live;
 
 #[test]
-fn no_fault_loses_an_acknowledged_write_or_makes_two_writers_of_mariadb() {
+fn mariadb_faults_cause_no_data_loss_or_split_brain() {
     live::suite(regent_core::EngineKind::Mariadb);
 }

@@ -2,8 +2,8 @@
 
 #[path = "live/common.rs"]
 mod common;
-#[path = "live/scene.rs"]
-mod scene;
+#[path = "live/scenario.rs"]
+mod scenario;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -18,8 +18,8 @@ use regent_chaos::workload::{Session, Target, Targets};
 use regent_core::EngineKind;
 use tokio::time::{sleep, timeout};
 
-const QUERY: Duration = Duration::from_secs(20);
-const HEALTHY: Duration = Duration::from_secs(90);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(90);
 
 struct Clients<'c> {
     cluster: &'c Cluster,
@@ -30,14 +30,14 @@ struct Clients<'c> {
 
 impl<'c> Clients<'c> {
     async fn of(cluster: &'c Cluster) -> Result<Self> {
-        let id = cluster.wait_healthy(HEALTHY).await?.primary.context("a primary")?;
+        let id = cluster.wait_healthy(HEALTH_TIMEOUT).await?.primary.context("a primary")?;
         let targets = Targets::of(cluster)?;
         let (primary, replicas): (Vec<Target>, _) = targets.members.iter().partition(|target| target.member == id.0);
         Ok(Self { cluster, targets, primary: primary[0], replicas })
     }
 
     async fn run(&self, address: SocketAddr, sql: &str) -> Result<Session> {
-        let mut session = Session::open(&self.targets, address, QUERY).await?;
+        let mut session = Session::open(&self.targets, address, QUERY_TIMEOUT).await?;
         execute(&mut session, sql).await?;
         Ok(session)
     }
@@ -49,13 +49,16 @@ impl<'c> Clients<'c> {
     }
 
     /// The switchover and its dry run name the `blocker`, and no session is closed.
-    async fn is_refused(&self, blocker: &str) -> Result<()> {
+    async fn ensure_refused(&self, blocker: &str) -> Result<()> {
         let addresses = self.targets.members.iter().map(|target| target.router).chain([self.primary.database]);
         let sessions = try_join_all(addresses.map(|address| self.run(address, "SELECT 1"))).await?;
         for mode in ["--dry-run", "--yes"] {
             let refused = self.regentctl(&["switchover", mode, "--wait", "1s"])?;
-            let said = String::from_utf8_lossy(&refused.stderr);
-            ensure!(refused.status.code() == Some(1) && said.contains(blocker) && !said.contains("data-loss"), "{mode}: {said}");
+            let stderr = String::from_utf8_lossy(&refused.stderr);
+            ensure!(
+                refused.status.code() == Some(1) && stderr.contains(blocker) && !stderr.contains("data-loss"),
+                "{mode}: {stderr}"
+            );
         }
         for mut session in sessions {
             execute(&mut session, "DELETE FROM orders").await.context("a session after the refusal")?;
@@ -69,11 +72,11 @@ impl<'c> Clients<'c> {
         ensure!(self.regentctl(&["switchover", "--dry-run"])?.status.success(), "a dry run fails without a blocker");
         let mut report = self.run(self.replicas[0].database, "BEGIN; SELECT * FROM report").await?;
         execute(&mut owner, "ALTER TABLE report ADD COLUMN total INT").await?;
-        self.is_refused("replay is blocked, probably by session").await?;
+        self.ensure_refused("replay is blocked, probably by session").await?;
         execute(&mut report, "COMMIT").await.context("the report after the refusal")?;
         if self.targets.engine != EngineKind::Postgres {
             execute(&mut owner, "LOCK TABLES report WRITE").await?;
-            self.is_refused("holds a write lock on table").await?;
+            self.ensure_refused("holds a write lock on table").await?;
         }
         Ok(())
     }
@@ -96,7 +99,7 @@ impl<'c> Clients<'c> {
         }
         try_join_all(readers.iter_mut().map(|reader| execute(reader, "SELECT 1"))).await.context("a reader of a replica")?;
 
-        let stored = self.run(after.primary.database, "SELECT 1").await?.numbers("SELECT id FROM orders", QUERY).await?;
+        let stored = self.run(after.primary.database, "SELECT 1").await?.numbers("SELECT id FROM orders", QUERY_TIMEOUT).await?;
         let (stored, acknowledged) = (BTreeSet::from_iter(stored), BTreeSet::from_iter(acknowledged.concat()));
         ensure!(acknowledged.is_subset(&stored), "acknowledged rows are lost");
         ensure!(stored == acknowledged, "{} commits were reported as failed", stored.len() - acknowledged.len());
@@ -105,8 +108,8 @@ impl<'c> Clients<'c> {
 
     /// Connects as a load balancer would that is two seconds late.
     async fn late_session(&self) -> Option<Session> {
-        let (began, mut last) = (Instant::now(), None);
-        while began.elapsed() < Duration::from_secs(2) {
+        let (started, mut last) = (Instant::now(), None);
+        while started.elapsed() < Duration::from_secs(2) {
             last = self.run(self.primary.database, "SELECT 1").await.ok().or(last);
             sleep(Duration::from_millis(100)).await;
         }
@@ -115,7 +118,7 @@ impl<'c> Clients<'c> {
 }
 
 async fn execute(session: &mut Session, sql: &str) -> Result<()> {
-    Ok(timeout(QUERY, session.execute(sql.to_owned())).await??)
+    Ok(timeout(QUERY_TIMEOUT, session.execute(sql.to_owned())).await??)
 }
 
 /// Returns the acknowledged ids.
@@ -127,7 +130,7 @@ async fn write_until_error(mut session: Session, first: u64) -> Result<Vec<u64>>
         }
         (first..id).collect()
     };
-    Ok(timeout(HEALTHY, write).await?)
+    Ok(timeout(HEALTH_TIMEOUT, write).await?)
 }
 
 #[test]
@@ -138,7 +141,7 @@ fn a_switchover_is_refused_without_side_effects_or_closes_every_session_cleanly(
         }
         _ => Cluster::builder(engine).profile(Profile::Default),
     };
-    scene::on_each_engine("live switchover", cluster, async |cluster: &Cluster| {
+    scenario::on_each_engine("live switchover", cluster, async |cluster: &Cluster| {
         let clients = Clients::of(cluster).await?;
         clients.blockers_cause_a_refusal().await?;
         clients.sessions_end_after_their_last_reply().await

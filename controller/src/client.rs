@@ -1,4 +1,4 @@
-//! Clients of the API server. Every call has a deadline; nothing is retried behind our back.
+//! Kubernetes API clients. Every call has a deadline, and none is retried implicitly.
 
 use std::future::Future;
 use std::time::Duration;
@@ -9,21 +9,18 @@ use kube::{Api, Client, Config, Resource};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-/// Limit of one call.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A call that did not succeed.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
-    /// The API server or the way to it.
+    /// An API server or transport error.
     #[error("{what}: {source}")]
     Kube {
-        /// What was tried.
+        /// The attempted action.
         what: String,
-        /// What came back.
         source: Box<kube::Error>,
     },
-    /// No answer. Whether a change was made is not known.
+    /// No reply. The change may or may not have been applied.
     #[error("{0}: the API server did not answer within 5 s")]
     Timeout(String),
 }
@@ -37,15 +34,12 @@ pub struct Clients {
     pub watching: Client,
 }
 
-/// Does one call within its deadline; `what` is for people: "read Secret a/b".
-///
-/// # Errors
-/// See [`ApiError`].
-pub async fn call<T>(what: impl Into<String>, doing: impl Future<Output = kube::Result<T>>) -> Result<T, ApiError> {
-    match timeout(CALL_TIMEOUT, doing).await {
+/// Runs one API call with a deadline. `action` describes it in errors: "read Secret a/b".
+pub async fn call<T>(action: impl Into<String>, request: impl Future<Output = kube::Result<T>>) -> Result<T, ApiError> {
+    match timeout(CALL_TIMEOUT, request).await {
         Ok(Ok(value)) => Ok(value),
-        Ok(Err(source)) => Err(ApiError::Kube { what: what.into(), source: Box::new(source) }),
-        Err(_) => Err(ApiError::Timeout(what.into())),
+        Ok(Err(source)) => Err(ApiError::Kube { what: action.into(), source: Box::new(source) }),
+        Err(_) => Err(ApiError::Timeout(action.into())),
     }
 }
 
@@ -55,12 +49,10 @@ where
     K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + DeserializeOwned + std::fmt::Debug,
 {
     let api: Api<K> = Api::namespaced(client.clone(), namespace);
-    let one = ListParams::default().fields(&format!("metadata.name={name}"));
-    let found = call(format!("find {} {namespace}/{name}", K::kind(&())), api.list(&one)).await?;
+    let by_name = ListParams::default().fields(&format!("metadata.name={name}"));
+    let found = call(format!("find {} {namespace}/{name}", K::kind(&())), api.list(&by_name)).await?;
     Ok(found.items.into_iter().next())
 }
-
-// === impl ApiError ===
 
 impl ApiError {
     /// The HTTP status, if the API server gave one.
@@ -75,45 +67,37 @@ impl ApiError {
         }
     }
 
-    /// Refused because only who may delete an object may give it other owners: so it is on OpenShift.
+    /// Whether setting owner references was refused. On OpenShift, that needs the permission to delete the object.
     #[must_use]
-    pub fn is_about_owners(&self) -> bool {
+    pub fn is_owner_ref_denied(&self) -> bool {
         self.code() == Some(403) && self.to_string().contains("ownerRef")
     }
 
-    /// Somebody else was first: look again.
+    /// Whether a concurrent write won. The caller should reread the object.
     #[must_use]
     pub fn is_conflict(&self) -> bool {
         self.code() == Some(409)
     }
 }
 
-// === impl Clients ===
-
 impl Clients {
-    /// Clients for the cluster that the environment names.
-    ///
-    /// # Errors
-    /// When there is no usable configuration.
+    /// Infers the configuration from the environment.
     pub async fn from_environment() -> anyhow::Result<Self> {
         Self::new(Config::infer().await?)
     }
 
-    /// Clients for one configuration.
-    ///
-    /// # Errors
-    /// When its certificates cannot be used.
+    /// Fails if the certificates in `config` are unusable.
     pub fn new(config: Config) -> anyhow::Result<Self> {
-        let mut acting = config.clone();
-        acting.connect_timeout = Some(Duration::from_secs(2));
+        let mut calls = config.clone();
+        calls.connect_timeout = Some(Duration::from_secs(2));
         // `call` has the deadline. A read timeout would count the idle time of a pooled connection against the next call.
-        acting.read_timeout = None;
-        acting.write_timeout = Some(CALL_TIMEOUT);
-        acting.default_retry = false;
-        let mut watching = config;
-        watching.connect_timeout = Some(Duration::from_secs(5));
-        // The watcher asks for ends after 290 s; a dead connection must not be waited on much longer.
-        watching.read_timeout = Some(Duration::from_secs(295));
-        Ok(Self { acting: Client::try_from(acting)?, watching: Client::try_from(watching)? })
+        calls.read_timeout = None;
+        calls.write_timeout = Some(CALL_TIMEOUT);
+        calls.default_retry = false;
+        let mut watches = config;
+        watches.connect_timeout = Some(Duration::from_secs(5));
+        // The watcher asks the server to end each watch after 290 s, so a longer silence means a dead connection.
+        watches.read_timeout = Some(Duration::from_secs(295));
+        Ok(Self { acting: Client::try_from(calls)?, watching: Client::try_from(watches)? })
     }
 }

@@ -1,12 +1,12 @@
 //! Reconciles each cluster's Services, slices, Secret, bootstrap record, RBAC and disruption budget, and cleans up after pods.
 //!
 //! ```text
-//!   watches, sweep ──► Queue ──► look: Blueprint ──► standing ──► objects      nothing is touched if a name is taken
-//!                                        └─────────► janitor, roles, members
+//!   watches, sweep ──► Queue ──► reconcile: Blueprint ──► ownership ──► objects      no writes if a name is taken
+//!                                             └─────────► janitor, roles, members
 //! ```
 //!
 //! It never selects a primary: the agents write that into the slice. Decisions are in modules without I/O: `blueprint`,
-//! `objects`, `standing`, `janitor`, `way`, `members`, `queue`.
+//! `objects`, `ownership`, `janitor`, `routing`, `members`, `queue`.
 
 mod advice;
 pub mod agents;
@@ -18,13 +18,15 @@ pub mod janitor;
 mod lost_secret;
 pub mod members;
 pub mod objects;
+pub mod ownership;
 mod platform;
 pub(crate) mod preflight;
 pub mod queue;
 pub mod reconciler;
+pub mod routing;
 pub mod secrets;
-pub mod standing;
 pub mod trust;
 mod unjoined;
 pub mod watch;
-pub mod way;
+
+pub use crate::compat::cluster::*;

@@ -34,7 +34,7 @@ pub use compat::*;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{CustomResourceDefinition, JSON};
 use kube::CustomResourceExt;
 
-/// The kinds that Kubernetes must know for that.
+/// The CRDs of `Database` and `Backup`.
 #[must_use]
 pub fn kinds() -> [CustomResourceDefinition; 2] {
     let mut kinds = [kind::Database::crd(), backup::Backup::crd()];
@@ -47,10 +47,7 @@ pub fn kinds() -> [CustomResourceDefinition; 2] {
     kinds
 }
 
-/// The same as a file; JSON is YAML, so `kubectl apply` takes it as it is.
-///
-/// # Errors
-/// When a kind cannot be encoded.
+/// The CRDs as a manifest. JSON is valid YAML, so `kubectl apply` accepts it.
 pub fn manifest() -> serde_json::Result<String> {
     let texts: Result<Vec<String>, _> = kinds().iter().map(serde_json::to_string_pretty).collect();
     Ok(texts?.join("\n---\n") + "\n")

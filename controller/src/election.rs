@@ -1,8 +1,7 @@
 //! Leader election with a `coordination.k8s.io` Lease, renewed by compare-and-swap.
 //!
-//! A foreign record counts as abandoned only after *this* process has seen it unchanged for its whole duration: wall clocks of
-//! different machines are never compared. Two replicas that reconcile for a moment do no harm, since every write of theirs may
-//! be repeated; so this keeps the peace, and no more.
+//! Another holder's Lease expires only after *this* process has seen it unchanged for its whole duration, so wall clocks of
+//! different machines are never compared. A brief overlap of two leaders is harmless, because every write is idempotent.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,109 +15,103 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::{ApiError, call};
-use crate::health::Pulse;
+use crate::health::Heartbeat;
 use crate::names::FIELD_MANAGER;
 
-/// How long a record holds.
-const DURATION: Duration = Duration::from_secs(15);
+const LEASE_DURATION: Duration = Duration::from_secs(15);
 /// Without a renewal for this long the leader stops.
-const RENEW_LIMIT: Duration = Duration::from_secs(10);
-/// Period of renewals and looks.
+const RENEW_DEADLINE: Duration = Duration::from_secs(10);
+/// The interval of renewals and polls.
 const PERIOD: Duration = Duration::from_secs(3);
 
 /// What to do about the Lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// It is ours, or nobody's: write ourselves in.
+    /// The Lease is ours, free or expired: renew or acquire it.
     Write,
-    /// Somebody else holds it.
+    /// Another replica holds it.
     Wait,
 }
 
-/// What one process has seen of the Lease. Pure: time goes in.
+/// Tracks how long the Lease has been unchanged. It does no I/O and reads no clock.
 #[derive(Debug)]
 pub struct Watcher {
     identity: String,
-    seen: Option<(String, Instant)>,
+    last_change: Option<(String, Instant)>,
 }
 
-/// Takes part in the election.
 pub struct Election {
     api: Api<Lease>,
     name: String,
     watcher: Watcher,
 }
 
-// === impl Watcher ===
-
 impl Watcher {
-    /// For the process of this name.
     #[must_use]
     pub fn new(identity: &str) -> Self {
-        Self { identity: identity.to_owned(), seen: None }
+        Self { identity: identity.to_owned(), last_change: None }
     }
 
-    /// Judges the Lease as it was just read.
-    pub fn judge(&mut self, lease: Option<&Lease>, now: Instant) -> Step {
+    /// Decides what to do about the Lease that was just read.
+    pub fn evaluate(&mut self, lease: Option<&Lease>, now: Instant) -> Step {
         let Some(spec) = lease.and_then(|lease| lease.spec.as_ref()) else { return Step::Write };
         let holder = spec.holder_identity.as_deref().unwrap_or_default();
         if holder.is_empty() || holder == self.identity {
             return Step::Write;
         }
         let version = lease.and_then(|lease| lease.metadata.resource_version.clone()).unwrap_or_default();
-        let since = match &self.seen {
-            Some((seen, since)) if *seen == version => *since,
+        let since = match &self.last_change {
+            Some((last, since)) if *last == version => *since,
             _ => {
-                self.seen = Some((version, now));
+                self.last_change = Some((version, now));
                 now
             }
         };
-        let duration =
-            spec.lease_duration_seconds.and_then(|seconds| u64::try_from(seconds).ok()).map_or(DURATION, Duration::from_secs);
+        let duration = spec
+            .lease_duration_seconds
+            .and_then(|seconds| u64::try_from(seconds).ok())
+            .map_or(LEASE_DURATION, Duration::from_secs);
         if now.duration_since(since) >= duration { Step::Write } else { Step::Wait }
     }
 }
 
-// === impl Election ===
-
 impl Election {
-    /// For the Lease `name` in `namespace`.
     #[must_use]
     pub fn new(client: Client, namespace: &str, name: &str, identity: &str) -> Self {
         Self { api: Api::namespaced(client, namespace), name: name.to_owned(), watcher: Watcher::new(identity) }
     }
 
-    /// Takes part until `stop`, says in `leads` whether it leads, and gives the Lease back at the end.
-    pub async fn run(mut self, leads: watch::Sender<bool>, pulse: Arc<Pulse>, stop: CancellationToken) {
+    /// Runs the election until `stop`, publishes the result in `is_leader`, and finally releases the Lease.
+    pub async fn run(mut self, is_leader: watch::Sender<bool>, heartbeat: Arc<Heartbeat>, stop: CancellationToken) {
         let mut renewed: Option<Instant> = None;
         loop {
-            let began = Instant::now();
+            let started = Instant::now();
             match self.step().await {
-                Ok(true) => renewed = Some(began),
+                Ok(true) => renewed = Some(started),
                 Ok(false) => renewed = None,
                 Err(error) => tracing::warn!(%error, "Lease"),
             }
-            pulse.beat();
-            let led = leads.send_replace(renewed.is_some_and(|renewed| renewed.elapsed() < RENEW_LIMIT));
-            if led != *leads.borrow() {
-                tracing::info!(leads = !led, "election");
+            heartbeat.beat();
+            let was_leader = is_leader.send_replace(renewed.is_some_and(|renewed| renewed.elapsed() < RENEW_DEADLINE));
+            if was_leader != *is_leader.borrow() {
+                tracing::info!(leads = !was_leader, "election");
             }
             tokio::select! {
                 () = stop.cancelled() => break,
                 () = tokio::time::sleep(PERIOD) => {}
             }
         }
-        if leads.send_replace(false)
-            && let Err(error) = self.give_back().await
+        if is_leader.send_replace(false)
+            && let Err(error) = self.release().await
         {
             tracing::info!(%error, "cannot release the Lease: the next leader waits until it expires");
         }
     }
 
-    /// One look and, where it is due, one write. Returns whether we lead.
+    /// Reads the Lease, and renews or acquires it if possible. Returns whether this process leads.
     async fn step(&mut self) -> Result<bool, ApiError> {
         let found = call(format!("read Lease {}", self.name), self.api.get_opt(&self.name)).await?;
-        if self.watcher.judge(found.as_ref(), Instant::now()) == Step::Wait {
+        if self.watcher.evaluate(found.as_ref(), Instant::now()) == Step::Wait {
             return Ok(false);
         }
         match self.write(found, Some(self.watcher.identity.clone())).await {
@@ -134,32 +127,32 @@ impl Election {
         let before = found.as_ref().and_then(|lease| lease.spec.clone()).unwrap_or_default();
         let changed = before.holder_identity != holder;
         let spec = LeaseSpec {
-            lease_duration_seconds: i32::try_from(DURATION.as_secs()).ok(),
+            lease_duration_seconds: i32::try_from(LEASE_DURATION.as_secs()).ok(),
             renew_time: Some(now.clone()),
             acquire_time: if changed { Some(now) } else { before.acquire_time },
             lease_transitions: Some(before.lease_transitions.unwrap_or(0) + i32::from(changed)),
             holder_identity: holder,
             ..LeaseSpec::default()
         };
-        let what = format!("write Lease {}", self.name);
+        let action = format!("write Lease {}", self.name);
         match found {
             Some(mut lease) => {
                 lease.spec = Some(spec);
-                call(what, self.api.replace(&self.name, &params, &lease)).await?;
+                call(action, self.api.replace(&self.name, &params, &lease)).await?;
             }
             None => {
                 let metadata = ObjectMeta { name: Some(self.name.clone()), ..ObjectMeta::default() };
-                call(what, self.api.create(&params, &Lease { metadata, spec: Some(spec) })).await?;
+                call(action, self.api.create(&params, &Lease { metadata, spec: Some(spec) })).await?;
             }
         }
         Ok(())
     }
 
-    async fn give_back(&self) -> Result<(), ApiError> {
+    async fn release(&self) -> Result<(), ApiError> {
         let found = call(format!("read Lease {}", self.name), self.api.get_opt(&self.name)).await?;
-        let ours =
+        let is_ours =
             |lease: &Lease| lease.spec.as_ref().and_then(|spec| spec.holder_identity.as_ref()) == Some(&self.watcher.identity);
-        match found.filter(ours) {
+        match found.filter(is_ours) {
             Some(lease) => self.write(Some(lease), None).await,
             None => Ok(()),
         }
@@ -176,21 +169,21 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_lease_is_taken_only_after_it_stood_still_for_its_whole_duration_before_our_eyes() {
+    fn foreign_lease_is_acquired_only_after_a_full_duration_without_change() {
         let (mut watcher, start) = (Watcher::new("b"), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert_eq!(watcher.judge(Some(&lease("a", "1")), at(0)), Step::Wait);
-        assert_eq!(watcher.judge(Some(&lease("a", "1")), at(14)), Step::Wait);
-        assert_eq!(watcher.judge(Some(&lease("a", "2")), at(15)), Step::Wait);
-        assert_eq!(watcher.judge(Some(&lease("a", "2")), at(29)), Step::Wait);
-        assert_eq!(watcher.judge(Some(&lease("a", "2")), at(30)), Step::Write);
+        assert_eq!(watcher.evaluate(Some(&lease("a", "1")), at(0)), Step::Wait);
+        assert_eq!(watcher.evaluate(Some(&lease("a", "1")), at(14)), Step::Wait);
+        assert_eq!(watcher.evaluate(Some(&lease("a", "2")), at(15)), Step::Wait);
+        assert_eq!(watcher.evaluate(Some(&lease("a", "2")), at(29)), Step::Wait);
+        assert_eq!(watcher.evaluate(Some(&lease("a", "2")), at(30)), Step::Write);
     }
 
     #[test]
-    fn a_lease_that_is_ours_or_nobodys_or_missing_is_written() {
+    fn own_free_or_missing_lease_is_written() {
         let mut watcher = Watcher::new("b");
         for found in [None, Some(lease("b", "1")), Some(lease("", "1"))] {
-            assert_eq!(watcher.judge(found.as_ref(), Instant::now()), Step::Write);
+            assert_eq!(watcher.evaluate(found.as_ref(), Instant::now()), Step::Write);
         }
     }
 }

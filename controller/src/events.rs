@@ -13,68 +13,61 @@ use crate::client::CALL_TIMEOUT;
 use crate::names::FIELD_MANAGER;
 use crate::rate_limit::RateLimiter;
 
-/// Most Events that wait; more are dropped, and the log has them all.
-const WAITING: usize = 256;
-/// Longest note that the API takes, bytes.
+/// Further Events are dropped. The controller's log still has them.
+const QUEUE_CAPACITY: usize = 256;
+/// The API server's limit for an Event's note, in bytes.
 const NOTE_MAX: usize = 1024;
 
-/// One Event.
+/// The content of a Kubernetes Event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
-    /// Warning, or just news.
+    /// Whether the type is `Warning` rather than `Normal`.
     pub warning: bool,
-    /// One word.
     pub reason: String,
     /// What was being done, one word.
     pub action: String,
-    /// For people.
     pub text: String,
 }
 
-/// Takes Events.
+/// A handle to the queue of Events.
 #[derive(Clone, Debug)]
 pub struct Events {
     sender: mpsc::Sender<(ObjectReference, Note)>,
-    restraint: Arc<Mutex<RateLimiter>>,
+    limiter: Arc<Mutex<RateLimiter>>,
 }
 
-// === impl Note ===
-
 impl Note {
-    /// Something is wrong, and somebody must act.
+    /// A problem that an operator must act on.
     #[must_use]
     pub fn warning(reason: &str, action: &str, text: impl Into<String>) -> Self {
         Self { warning: true, reason: reason.to_owned(), action: action.to_owned(), text: text.into() }
     }
 
-    /// News.
     #[must_use]
-    pub fn news(reason: &str, action: &str, text: impl Into<String>) -> Self {
+    pub fn normal(reason: &str, action: &str, text: impl Into<String>) -> Self {
         Self { warning: false, ..Self::warning(reason, action, text) }
     }
 }
-
-// === impl Events ===
 
 impl Events {
     /// Sends through `client`, as the pod `instance`. Ends when all senders are gone.
     #[must_use]
     pub fn start(client: Client, instance: Option<String>) -> Self {
-        let (sender, receiver) = mpsc::channel(WAITING);
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let recorder = Recorder::new(client, Reporter { controller: FIELD_MANAGER.to_owned(), instance });
         tokio::spawn(send(recorder, receiver));
-        Self { sender, restraint: Arc::default() }
+        Self { sender, limiter: Arc::default() }
     }
 
-    /// Whether something that a stranger may have caused is told: the same once in ten minutes.
+    /// Rate-limits Events that an unauthenticated caller can trigger: each is recorded once in ten minutes.
     #[must_use]
-    pub fn is_news(&self, regarding: &ObjectReference, note: &Note) -> bool {
-        let what = format!("{:?}/{:?} {}", regarding.namespace, regarding.uid, note.reason);
-        self.restraint.lock().unwrap_or_else(PoisonError::into_inner).allows(what, Instant::now())
+    pub fn should_record(&self, regarding: &ObjectReference, note: &Note) -> bool {
+        let key = format!("{:?}/{:?} {}", regarding.namespace, regarding.uid, note.reason);
+        self.limiter.lock().unwrap_or_else(PoisonError::into_inner).allows(key, Instant::now())
     }
 
-    /// Tells it, unless too many wait.
-    pub fn tell(&self, regarding: ObjectReference, note: Note) {
+    /// Queues the Event, or drops it if the queue is full.
+    pub fn record(&self, regarding: ObjectReference, note: Note) {
         if self.sender.try_send((regarding, note)).is_err() {
             tracing::warn!("Event dropped: the queue is full");
         }
@@ -84,7 +77,7 @@ impl Events {
 async fn send(recorder: Recorder, mut receiver: mpsc::Receiver<(ObjectReference, Note)>) {
     while let Some((regarding, note)) = receiver.recv().await {
         let kind = if note.warning { EventType::Warning } else { EventType::Normal };
-        let text = cut(&note.text);
+        let text = truncate(&note.text);
         let event = Event { type_: kind, reason: note.reason, note: Some(text), action: note.action, secondary: None };
         match timeout(CALL_TIMEOUT, recorder.publish(&event, &regarding)).await {
             Ok(Ok(())) => {}
@@ -94,7 +87,7 @@ async fn send(recorder: Recorder, mut receiver: mpsc::Receiver<(ObjectReference,
     }
 }
 
-fn cut(text: &str) -> String {
+fn truncate(text: &str) -> String {
     let end = (0..=NOTE_MAX.min(text.len())).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
     text[..end].to_owned()
 }

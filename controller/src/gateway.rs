@@ -1,9 +1,9 @@
-//! The web console's way to the agents of a `Database`.
+//! The gateway from the web console to the agents of a `Database`.
 //!
 //! Kubernetes users have no agent tokens. The gateway asks the API server who the caller is and what the caller may do with the
 //! `Database`. Then it calls the agent with the cluster's token, and names the caller for the audit log.
 //!
-//! It is a process of its own, so that the REST service needs no rights and browsers cannot slow the reconciler.
+//! It is a separate process, so that the REST service needs no permissions and browsers cannot slow the reconciler.
 
 mod access;
 mod cache;
@@ -29,12 +29,12 @@ use crate::database::audit::now_ms;
 use crate::http::{Reply, Service, reply};
 use crate::rest::problem::Problem;
 use crate::rest::upstream::Upstream;
-use crate::rest::{bearer, json_reply, read, route};
+use crate::rest::{bearer, json_reply, read_json, route};
 
 /// The deadline of a request.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
-/// A revoked right or token works this much longer.
-const RIGHTS_TTL: Duration = Duration::from_secs(5);
+/// A revoked permission or token works this much longer.
+const IDENTITY_TTL: Duration = Duration::from_secs(5);
 /// A new pod is found this much later.
 const PODS_TTL: Duration = Duration::from_secs(2);
 /// Journals are held in memory while they are merged.
@@ -42,7 +42,7 @@ const JOURNAL_READERS: usize = 2;
 
 /// Answers `/api/clusters` and `/api/namespaces`.
 pub struct Gateway {
-    own: Client,
+    client: Client,
     anonymous: Client,
     watched: Vec<String>,
     identities: Cache<Identity>,
@@ -63,24 +63,24 @@ impl Service for Gateway {
 impl Gateway {
     /// `anonymous` must have no credentials, because it carries those of callers. An empty `watched` means all namespaces.
     #[must_use]
-    pub fn new(own: Client, anonymous: Client, watched: Vec<String>) -> Self {
-        let (identities, clusters) = (Cache::new(RIGHTS_TTL), Cache::new(PODS_TTL));
-        Self { own, anonymous, watched, identities, clusters, journal_readers: Semaphore::new(JOURNAL_READERS) }
+    pub fn new(client: Client, anonymous: Client, watched: Vec<String>) -> Self {
+        let (identities, clusters) = (Cache::new(IDENTITY_TTL), Cache::new(PODS_TTL));
+        Self { client, anonymous, watched, identities, clusters, journal_readers: Semaphore::new(JOURNAL_READERS) }
     }
 
     async fn route(&self, request: Request<Incoming>) -> Result<Reply, Problem> {
         let (head, body) = request.into_parts();
-        let (body, token) = (read(body).await?.into(), bearer(&head.headers)?);
+        let (body, token) = (read_json(body).await?.into(), bearer(&head.headers)?);
         let (path, query) = (head.uri.path().splitn(8, '/').skip(1).collect::<Vec<_>>(), head.uri.query().unwrap_or_default());
         let value = match path[..] {
-            ["api", "namespaces"] => access::namespaces(&self.caller(&token), &self.own, &self.watched).await?,
+            ["api", "namespaces"] => access::namespaces(&self.caller(&token), &self.client, &self.watched).await?,
             ["api", "namespaces", namespace] => json!(self.identify(&token, &route::namespace(namespace)?, "").await?),
-            ["api", "clusters", namespace, name, ref below @ ..] => {
+            ["api", "clusters", namespace, name, ref rest @ ..] => {
                 let (namespace, name) = (&route::namespace(namespace)?, &route::name(name)?);
                 let caller = self.identify(&token, namespace, name).await?;
                 let cluster =
-                    self.clusters.get(format!("{namespace}/{name}"), Box::pin(Cluster::find(&self.own, namespace, name)));
-                match *below {
+                    self.clusters.get(format!("{namespace}/{name}"), Box::pin(Cluster::find(&self.client, namespace, name)));
+                match *rest {
                     ["session"] | ["members", _, "whoami"] => json!(caller),
                     ["members"] => cluster.await?.members(),
                     [page @ ("audit" | "report")] => return self.read_journals(&*cluster.await?, page, query).await,
@@ -105,10 +105,10 @@ impl Gateway {
     }
 
     async fn read_journals(&self, cluster: &Cluster, page: &str, query: &str) -> Result<Reply, Problem> {
-        let query = Query::parse(page, query).map_err(|why| Problem::new(StatusCode::BAD_REQUEST, &why, "correct it"))?;
-        let (_turn, asked_ms) = (self.journal_readers.acquire().await, now_ms());
+        let query = Query::parse(page, query).map_err(|error| Problem::new(StatusCode::BAD_REQUEST, &error, "correct it"))?;
+        let (_permit, at_ms) = (self.journal_readers.acquire().await, now_ms());
         let journals = cluster.journals(query.period.start).await?;
-        let (media_type, body) = query.answer(journals, asked_ms);
+        let (media_type, body) = query.answer(journals, at_ms);
         Ok(reply(StatusCode::OK, media_type, body))
     }
 }

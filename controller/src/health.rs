@@ -1,38 +1,35 @@
 //! Liveness of the controller's loops.
 
+pub use crate::compat::health::*;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// The last time that a loop did its work.
+/// When a loop last made progress.
 #[derive(Debug)]
-pub struct Pulse {
+pub struct Heartbeat {
     last: Mutex<Option<Instant>>,
 }
 
-// === impl Pulse ===
-
-impl Pulse {
-    /// A loop that has not worked yet.
+impl Heartbeat {
     #[must_use]
     pub fn new() -> Self {
         Self { last: Mutex::new(None) }
     }
 
-    /// It works.
     pub fn beat(&self) {
         if let Ok(mut last) = self.last.lock() {
             *last = Some(Instant::now());
         }
     }
 
-    /// How long ago; `None` if never.
+    /// The time since the last beat, if there was one.
     #[must_use]
     pub fn age(&self) -> Option<Duration> {
         self.last.lock().ok()?.map(|last| last.elapsed())
     }
 }
 
-impl Default for Pulse {
+impl Default for Heartbeat {
     fn default() -> Self {
         Self::new()
     }

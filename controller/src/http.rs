@@ -28,41 +28,37 @@ use tokio_util::sync::CancellationToken;
 
 /// Pause after a failed accept (no file descriptors left).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Limit of a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Limit for the headers of a request, idle time of a kept connection included.
+/// Includes the idle time of a keep-alive connection.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Limit of one request; the API server gives up after 10 s.
+/// The API server gives up after 10 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long a stop waits for requests under way.
+/// How long a shutdown waits for running requests.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limit of a request's headers. With hyper's default, a full port could buffer more than the pod's memory limit.
 const BUFFER_MAX: usize = 64 << 10;
 
-/// No connection lives longer: whoever does not read its answer holds a place no longer than this.
-const LIFE: Duration = Duration::from_secs(3600);
+/// Bounds how long a client that does not read its reply can hold a connection slot.
+const MAX_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// An answer: all of it at once, or a stream.
+/// A response whose body is buffered or streamed.
 pub type Reply = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
-/// What answers.
 pub trait Service: Send + Sync + 'static {
     /// Answers one request, whose extensions hold the client's [`IpAddr`]. The server sets the deadline.
     fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply>;
 
-    /// That deadline.
     fn timeout(&self) -> Duration {
         REQUEST_TIMEOUT
     }
 }
 
-/// An open port that nobody answers yet.
+/// A bound port that is not yet served.
 #[derive(Debug)]
 pub struct Port {
     listener: TcpListener,
 }
 
-/// An answer of text.
 #[must_use]
 pub fn reply(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Reply {
     let body: Bytes = body.into();
@@ -72,13 +68,8 @@ pub fn reply(status: StatusCode, content_type: &'static str, body: impl Into<Byt
     reply
 }
 
-// === impl Port ===
-
 impl Port {
     /// Opens `port` on all addresses, IPv6 and IPv4, or on IPv4 where there is no IPv6.
-    ///
-    /// # Errors
-    /// When the port cannot be opened.
     pub async fn open(port: u16) -> io::Result<Self> {
         let any = SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), port);
         let listener = match TcpListener::bind(any).await {
@@ -88,15 +79,12 @@ impl Port {
         Ok(Self { listener })
     }
 
-    /// Its number, chosen by the kernel for 0.
-    ///
-    /// # Errors
-    /// When the kernel does not say.
+    /// The port number, which the kernel chooses if 0 was requested.
     pub fn number(&self) -> io::Result<u16> {
         Ok(self.listener.local_addr()?.port())
     }
 
-    /// Answers until `stop`, then lets requests under way end within 5 s.
+    /// Serves until `stop`, then gives running requests 5 s to finish.
     pub async fn serve(self, tls: Option<Arc<rustls::ServerConfig>>, service: Arc<dyn Service>, stop: CancellationToken) {
         let graceful = GracefulShutdown::new();
         let slots = Slots::new();
@@ -119,7 +107,7 @@ impl Port {
             let (service, acceptor, watcher) = (Arc::clone(&service), acceptor.clone(), graceful.watcher());
             tokio::spawn(async move {
                 tokio::select! {
-                    () = client.slot.sent_away() => tracing::debug!(%address, "connection evicted"),
+                    () = client.slot.evicted() => tracing::debug!(%address, "connection evicted"),
                     () = connection(stream, Arc::clone(&client), acceptor, service, watcher) => {}
                 }
             });
@@ -142,7 +130,7 @@ async fn connection(
     service: Arc<dyn Service>,
     watcher: Watcher,
 ) {
-    // Answers are small; a failure of this option only costs time.
+    // Replies are small, so a failure to set this option only costs latency.
     let _ = stream.set_nodelay(true);
     let Some(acceptor) = acceptor else {
         return serve(stream, client, service, watcher).await;
@@ -162,8 +150,8 @@ where
         request.extensions_mut().insert(client.address);
         let (service, protection) = (Arc::clone(&service), client.begin_request());
         async move {
-            let late = || reply(StatusCode::GATEWAY_TIMEOUT, "text/plain", "timed out");
-            let answer = timeout(service.timeout(), service.answer(request)).await.unwrap_or_else(|_| late());
+            let timed_out = || reply(StatusCode::GATEWAY_TIMEOUT, "text/plain", "timed out");
+            let answer = timeout(service.timeout(), service.answer(request)).await.unwrap_or_else(|_| timed_out());
             // The body owns the protection, so that it lasts until a stream ends.
             let hold = move |never| {
                 let _held = &protection;
@@ -177,9 +165,9 @@ where
         .max_buf_size(BUFFER_MAX)
         .header_read_timeout(HEADER_TIMEOUT)
         .serve_connection(TokioIo::new(stream), service);
-    match timeout(LIFE, watcher.watch(served)).await {
+    match timeout(MAX_LIFETIME, watcher.watch(served)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "connection ended"),
-        Err(_) => tracing::debug!("connection closed after {LIFE:?}"),
+        Err(_) => tracing::debug!("connection closed after {MAX_LIFETIME:?}"),
     }
 }

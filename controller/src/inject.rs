@@ -10,9 +10,10 @@
 mod adoption;
 mod agent;
 mod annotations;
-mod assigned;
+mod assigned_user;
 mod backup;
 mod backup_tuning;
+mod client_rules;
 mod command;
 mod data;
 mod disposer;
@@ -20,19 +21,18 @@ mod escape;
 mod expansion;
 mod facts;
 pub mod images;
-mod move_in;
+mod migration;
 mod notifications;
-mod older;
+mod older_image;
 mod options;
 mod refusal;
 mod resources;
 pub mod review;
-mod rules;
 mod sidecars;
+mod snapshot;
 mod template;
 #[cfg(test)]
 mod tests;
-mod trial;
 mod user;
 mod variables;
 mod witness;
@@ -44,10 +44,11 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde_json::Value;
 
+pub use crate::compat::inject::*;
 use crate::names;
 use adoption::Adoption;
 pub use annotations::{Repoint, SlicePort};
-pub(crate) use assigned::stand_in;
+pub(crate) use assigned_user::set_placeholder_uid;
 pub(crate) use backup::{FROM_VOLUME, SCRATCH, SNAPSHOT, VOLUME as REPOSITORY_VOLUME, deadline};
 pub use data::DataVolume;
 pub(crate) use disposer::disposer;
@@ -58,35 +59,32 @@ pub use notifications::{NotificationFormat, NotificationTarget};
 pub use options::Options;
 pub use refusal::Refusal;
 pub(crate) use resources::bytes;
+pub(crate) use snapshot::verifier_pod;
 pub use template::first_pod;
-pub(crate) use trial::trial;
 pub(crate) use user::PREFER_OWN;
 
-/// What becomes of a pod.
+/// The result of injecting a pod.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Injection {
-    /// The change; empty for a pod that has everything.
+    /// Empty if the pod is already fully injected.
     pub patch: json_patch::Patch,
-    /// For whoever creates the pod.
+    /// Admission warnings for the pod's creator.
     pub warnings: Vec<String>,
 }
 
 /// Decides what to change in `pod`.
-///
-/// # Errors
-/// See [`Refusal`]; nothing is changed then.
 pub fn inject(pod: &Value, known: &[KnownImage], options: &Options) -> Result<Injection, Refusal> {
     let mut typed: Pod = serde_json::from_value(pod.clone()).map_err(|error| Refusal::Unreadable(error.to_string()))?;
     if options.assigns_users {
-        typed.spec.as_mut().into_iter().for_each(stand_in);
+        typed.spec.as_mut().into_iter().for_each(set_placeholder_uid);
     }
     let spec = typed.spec.as_ref().ok_or_else(|| Refusal::Unreadable("it has no spec".to_owned()))?;
-    if adoption::is_given_back(spec) {
+    if adoption::is_returning(spec) {
         return Ok(Injection { patch: json_patch::Patch(Vec::new()), warnings: Vec::new() });
     }
     if write::is_injected(spec) {
         let mut changed = pod.clone();
-        write::complete(&mut changed["spec"]);
+        write::finalize(&mut changed["spec"]);
         return Ok(Injection { patch: json_patch::diff(pod, &changed), warnings: Vec::new() });
     }
     let owner = stateful_set(&typed).ok_or(Refusal::NotOfStatefulSet)?;
@@ -102,45 +100,44 @@ pub fn inject(pod: &Value, known: &[KnownImage], options: &Options) -> Result<In
     };
     escape_added(&mut changed["spec"], &pod["spec"]);
     if options.assigns_users {
-        assigned::leave(&mut changed["spec"]);
+        assigned_user::clear_placeholder_uid(&mut changed["spec"]);
     }
     Ok(Injection { patch: json_patch::diff(pod, &changed), warnings })
 }
 
 /// Returns the warnings.
 fn write_member(pod: &mut Value, subject: Subject<'_>, known: &[KnownImage], options: &Options) -> Result<Vec<String>, Refusal> {
-    // First: what is left of an injection has our ports, too.
+    // Check names first, because the remains of an earlier injection would otherwise be reported as a port conflict.
     write::check_names(subject.spec)?;
     let facts = Facts::of(subject, known)?;
     if facts.adoption == Some(Adoption::Return) {
-        adoption::give_back(pod, &facts, subject.spec, options);
+        adoption::write_return(pod, &facts, subject.spec, options);
     } else {
         write::write(pod, &facts, subject.spec, options);
     }
     Ok(facts.warnings)
 }
 
-/// Whether a database runs in this pod, or is about to, that Regent knows nothing of.
+/// Whether this pod runs, or is about to run, a database without Regent.
 #[must_use]
-pub fn runs_without(pod: &Pod) -> bool {
-    // A backup's, say: an old StatefulSet's pods have no controller any more, or another StatefulSet.
-    let of_other = controller(pod).is_some_and(|owner| owner.kind != "StatefulSet");
+pub fn runs_unmanaged(pod: &Pod) -> bool {
+    // Excludes pods such as a backup Job's. An old StatefulSet's pods are orphaned or belong to another StatefulSet.
+    let other_owner = controller(pod).is_some_and(|owner| owner.kind != "StatefulSet");
     let gates = pod.spec.as_ref().and_then(|spec| spec.scheduling_gates.as_deref()).unwrap_or_default();
-    runs(pod) && gates.is_empty() && !of_other && !pod.spec.as_ref().is_some_and(write::is_injected)
+    is_active(pod) && gates.is_empty() && !other_owner && !pod.spec.as_ref().is_some_and(write::is_injected)
 }
 
-/// Whether a member runs in this pod.
 #[must_use]
-pub fn runs_with(pod: &Pod) -> bool {
-    runs(pod) && pod.spec.as_ref().is_some_and(write::is_injected)
+pub fn runs_member(pod: &Pod) -> bool {
+    is_active(pod) && pod.spec.as_ref().is_some_and(write::is_injected)
 }
 
-fn runs(pod: &Pod) -> bool {
+fn is_active(pod: &Pod) -> bool {
     let ended = pod.status.as_ref().is_some_and(|status| matches!(status.phase.as_deref(), Some("Failed" | "Succeeded")));
     pod.spec.is_some() && pod.metadata.deletion_timestamp.is_none() && !ended
 }
 
-/// Name of the StatefulSet that made the pod.
+/// The name of the StatefulSet that owns the pod.
 fn stateful_set(pod: &Pod) -> Option<&str> {
     controller(pod).filter(|owner| owner.kind == "StatefulSet").map(|owner| owner.name.as_str())
 }

@@ -1,10 +1,11 @@
-//! Regent in Kubernetes: injects the agent into database pods, and keeps the objects of each cluster.
+//! Regent's Kubernetes controller: injects the agent into database pods, and reconciles each cluster's objects.
 //!
-//! Decisions (`inject`, and the pure parts of `webhook` and `cluster`) are apart from what talks to the API server. Nothing
-//! here is on the path of a failover: while the controller is away, pods are not created and nothing else happens.
+//! Decisions (`inject`, and the pure parts of `webhook` and `cluster`) are separate from API server calls. No failover depends on
+//! this crate: while the controller is down, only the creation of pods stops.
 
 pub mod client;
 pub mod cluster;
+mod compat;
 pub mod database;
 pub mod election;
 pub mod events;

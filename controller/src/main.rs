@@ -1,4 +1,4 @@
-//! `regent-controller`: the injection webhook, and the objects of each cluster.
+//! `regent-controller`: the injection webhook and the cluster reconciler.
 
 mod cmd;
 
@@ -21,13 +21,13 @@ fn main() -> ExitCode {
             println!("regent-controller {}", *VERSION);
             Ok(())
         }
-        Some(Command::Check(check)) => on_one_thread(check::url(&check.url)),
+        Some(Command::Check(check)) => on_one_thread(check::probe(&check.url)),
         Some(Command::Token(token)) => {
             let _ = rustls::crypto::ring::default_provider().install_default();
-            on_one_thread(token::change(&token))
+            on_one_thread(token::rotate(&token))
         }
         Some(Command::Inject(inject)) => check::inject(&inject),
-        Some(Command::Kinds) => kinds(),
+        Some(Command::Kinds) => print_crds(),
         Some(Command::Databases(args)) => serve(args.log_format, databases::run(*args)),
         Some(Command::Rest(args)) => serve(args.log_format, rest::run(*args)),
         Some(Command::Gateway(args)) => serve(args.log_format, gateway::run(*args)),
@@ -43,18 +43,18 @@ fn main() -> ExitCode {
     }
 }
 
-fn kinds() -> anyhow::Result<()> {
+fn print_crds() -> anyhow::Result<()> {
     print!("{}", database::manifest()?);
     Ok(())
 }
 
-fn serve(format: logs::LogFormat, doing: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+fn serve(format: logs::LogFormat, task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     logs::start(format);
     let _ = rustls::crypto::ring::default_provider().install_default();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    runtime.block_on(doing)
+    runtime.block_on(task)
 }
 
-fn on_one_thread(doing: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(doing)
+fn on_one_thread(task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(task)
 }

@@ -6,7 +6,6 @@ use prometheus::{Encoder, Gauge, IntCounterVec, IntGauge, IntGaugeVec, Opts, Reg
 
 use crate::webhook::serving::Serving;
 
-/// All figures of the controller.
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
@@ -16,23 +15,17 @@ pub struct Metrics {
     pub leader: IntGauge,
     /// Pods by `result`: injected, skipped, refused.
     pub injections: IntCounterVec,
-    /// Rounds over a StatefulSet that failed, by `object`.
+    /// Failed reconciliations of a StatefulSet, by `object`.
     pub reconcile_errors: IntCounterVec,
-    /// Slices emptied, by `reason`.
+    /// EndpointSlices emptied, by `reason`.
     pub janitor: IntCounterVec,
-    /// Admission policies that refuse older epochs, by `policy`: 1 in force, 0 not.
+    /// Admission policies that reject older epochs, by `policy`: 1 if enforced, else 0.
     pub policies: IntGaugeVec,
-    /// Seconds since the last complete look at all StatefulSets; 0 on replicas that never led.
+    /// Seconds since all StatefulSets were last reconciled. 0 on replicas that were never the leader.
     pub sweep_age: Gauge,
 }
 
-// === impl Metrics ===
-
 impl Metrics {
-    /// Figures with a registry of their own.
-    ///
-    /// # Errors
-    /// When a name is taken twice: a defect.
     pub fn new(serving: Arc<Serving>) -> Result<Self, prometheus::Error> {
         let counter = |name: &str, help: &str, label: &str| IntCounterVec::new(Opts::new(name, help), &[label]);
         let metrics = Self {
@@ -66,13 +59,10 @@ impl Metrics {
     }
 
     /// The text that Prometheus scrapes.
-    ///
-    /// # Errors
-    /// When a figure cannot be written as text: a defect.
     pub fn encode(&self) -> Result<Vec<u8>, prometheus::Error> {
-        if let Some(end) = self.serving.end() {
+        if let Some(expiry) = self.serving.end() {
             #[allow(clippy::cast_precision_loss, reason = "seconds since 1970 fit")]
-            self.expiry.set(end.as_second() as f64);
+            self.expiry.set(expiry.as_second() as f64);
         }
         let mut text = Vec::new();
         TextEncoder::new().encode(&self.registry.gather(), &mut text)?;
@@ -86,25 +76,25 @@ mod tests {
 
     use super::*;
 
-    fn named(text: &str) -> BTreeSet<&str> {
+    fn metric_names(text: &str) -> BTreeSet<&str> {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         words.filter(|word| word.starts_with("regent_controller_")).collect()
     }
 
     #[test]
-    fn docs_dashboard_and_alerts_name_the_figures_that_there_are() {
+    fn docs_dashboard_and_alerts_match_the_registered_metrics() {
         let metrics = Metrics::new(Arc::new(Serving::default())).unwrap();
         for counter in [&metrics.injections, &metrics.reconcile_errors, &metrics.janitor] {
             counter.with_label_values(&["any"]);
         }
         metrics.policies.with_label_values(&["any"]).set(1);
         let families = metrics.registry.gather();
-        let there: BTreeSet<&str> = families.iter().map(|family| family.name()).collect();
-        assert_eq!(named(include_str!("../../docs/reference/metrics.md")), there);
+        let registered: BTreeSet<&str> = families.iter().map(|family| family.name()).collect();
+        assert_eq!(metric_names(include_str!("../../docs/reference/metrics.md")), registered);
         for used in
             [include_str!("../../charts/regent/files/dashboard.json"), include_str!("../../charts/regent/files/alerts.yaml")]
         {
-            let unknown: Vec<&str> = named(used).difference(&there).copied().collect();
+            let unknown: Vec<&str> = metric_names(used).difference(&registered).copied().collect();
             assert!(unknown.is_empty(), "{unknown:?}");
         }
     }

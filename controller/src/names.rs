@@ -1,11 +1,12 @@
-//! Names that the controller, the agents and people share: labels, annotations, objects, ports, paths.
+//! Names that the controller, the agents and users share: labels, annotations, objects, ports, paths.
 
+pub use crate::compat::names::*;
 use std::collections::BTreeMap;
 use std::fmt;
 
 /// Pod label that asks for injection, with [`ENABLED`].
 pub const INJECT: &str = "regent.dev/inject";
-/// Scheduling gate of a pod that must not run without Regent: injection takes it away, and nobody else does.
+/// The scheduling gate of a pod that must not run without Regent. Only injection removes it.
 pub const GATE: &str = INJECT;
 /// The value of [`INJECT`].
 pub const ENABLED: &str = "enabled";
@@ -19,33 +20,32 @@ pub(crate) const WITNESS_SUFFIX: &str = "-witness";
 pub(crate) const SERVICE_ACCOUNT_HASH: &str = "regent.dev/service-account-hash";
 /// Advisory label: primary, replica, witness or unknown.
 pub const ROLE: &str = "regent.dev/role";
-/// Annotation of a pod: what becomes of a database that its volume holds already.
+/// Annotation of a pod: what to do with an existing database on its volume.
 pub const EXISTING_DATA: &str = "regent.dev/existing-data";
 /// Annotation of a pod: which version injected it.
 pub const INJECTED_BY: &str = "regent.dev/injected-by";
-/// Annotation of a pod, of the cluster autoscaler: volumes that may be lost with its node.
+/// The cluster autoscaler's pod annotation: local volumes that may be lost with the node.
 pub const EVICTABLE: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes";
-/// Annotation of the slice: the newest epoch.
+/// Annotation of the EndpointSlice: the newest epoch.
 pub const EPOCH: &str = "regent.dev/epoch";
-/// Annotation of the slice: who wrote it in that epoch.
+/// Annotation of the EndpointSlice: the pod that wrote it in that epoch.
 pub const HOLDER: &str = "regent.dev/holder";
-/// Annotation of the primary Service: the newest epoch seen, for a slice that somebody deletes.
+/// Annotation of the primary Service: the newest observed epoch, used to recreate a deleted EndpointSlice.
 pub const LAST_EPOCH: &str = "regent.dev/last-epoch";
 /// The holder of [`LAST_EPOCH`].
 pub const LAST_HOLDER: &str = "regent.dev/last-holder";
-/// Key of the founding record: who has founded the cluster.
-pub const FOUNDED: &str = "founded";
-/// Who made an object.
+/// The key in the bootstrap ConfigMap that identifies the bootstrap member.
+pub const BOOTSTRAP_KEY: &str = "founded";
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
-/// The value of [`MANAGED_BY`], and of nobody else.
+/// The [`MANAGED_BY`] value that is reserved for Regent.
 pub const REGENT: &str = "regent";
 /// Field manager of the controller's writes.
 pub const FIELD_MANAGER: &str = "regent-controller";
 
-/// The application's account, and its database, where nobody names them.
+/// The default name of the application's account and database.
 pub const APPLICATION: &str = "app";
 
-/// Port of the agents among themselves.
+/// The port for traffic between agents.
 pub const PEER_PORT: u16 = 7001;
 /// Port of the agent's API.
 pub const API_PORT: u16 = 8008;
@@ -53,14 +53,13 @@ pub const API_PORT: u16 = 8008;
 pub const ROUTER_PORT: u16 = 6001;
 /// Router to replicas.
 pub const READ_ROUTER_PORT: u16 = 6002;
-/// MySQL family: the port that is kept for the agent.
+/// MySQL and MariaDB: the admin port, which is reserved for the agent.
 pub const ADMIN_PORT: u16 = 33062;
 
-/// A cluster's name: a DNS label short enough for the names that are made of it.
+/// A cluster's name: a DNS label that is short enough for the object names derived from it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterName(String);
 
-/// A text that cannot name a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "'{0}' is not a valid cluster name: use at most 48 lower-case letters, digits and '-', starting with a letter, in the \
@@ -82,21 +81,15 @@ pub(crate) fn witness_set(members: &str) -> String {
     format!("{members}{WITNESS_SUFFIX}")
 }
 
-// === impl ClusterName ===
-
 impl ClusterName {
-    /// Checks the text: Services and their slices carry it in their names, at most 63 characters long.
-    ///
-    /// # Errors
-    /// When it is no DNS label or longer than 48 characters.
+    /// Accepts a DNS label of at most 48 characters, because derived Service and EndpointSlice names are limited to 63.
     pub fn parse(text: &str) -> Result<Self, BadClusterName> {
-        let good = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-        let starts = text.starts_with(|c: char| c.is_ascii_lowercase());
-        let fits = text.len() <= 48 && text.chars().all(good) && starts && !text.ends_with('-');
-        if fits { Ok(Self(text.to_owned())) } else { Err(BadClusterName(text.to_owned())) }
+        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+        let starts_ok = text.starts_with(|c: char| c.is_ascii_lowercase());
+        let valid = text.len() <= 48 && text.chars().all(is_allowed) && starts_ok && !text.ends_with('-');
+        if valid { Ok(Self(text.to_owned())) } else { Err(BadClusterName(text.to_owned())) }
     }
 
-    /// The name.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -108,7 +101,7 @@ impl ClusterName {
         format!("{}-primary", self.0)
     }
 
-    /// Its slice for one address family: `v4` or `v6`.
+    /// The primary's EndpointSlice for one address family: `v4` or `v6`.
     #[must_use]
     pub fn slice(&self, family: &str) -> String {
         format!("{}-primary-{family}", self.0)
@@ -132,7 +125,7 @@ impl ClusterName {
         format!("{}-peers", self.0)
     }
 
-    /// Secret, ConfigMap and budget.
+    /// The name of the cluster's Secret, ConfigMap and PodDisruptionBudget.
     #[must_use]
     pub fn shared(&self) -> String {
         format!("{}-regent", self.0)
@@ -164,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_no_dns_label_is_refused() {
+    fn invalid_dns_label_is_refused() {
         for bad in ["", "-a", "a-", "1a", "A", "a_b", "a.b"] {
             assert_eq!(ClusterName::parse(bad), Err(BadClusterName(bad.to_owned())), "{bad}");
         }

@@ -12,15 +12,11 @@ use tokio_util::sync::CancellationToken;
 use crate::client::{ApiError, call};
 use crate::metrics::Metrics;
 
-/// The policies of the chart; each has a binding of its own name.
+/// The chart's policies. Each has a binding of the same name.
 pub const POLICIES: [&str; 2] = ["regent-primary-epoch", "regent-primary-epoch-service"];
-/// Between two looks.
-const LOOK: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Why the policy `name` refuses nothing; `None` if it is in force.
-///
-/// # Errors
-/// When the API server does not say.
+/// Why the policy `name` is not enforced. `None` if it is.
 pub async fn fault(client: &Client, name: &str) -> Result<Option<&'static str>, ApiError> {
     let policies: Api<ValidatingAdmissionPolicy> = Api::all(client.clone());
     if call(format!("read ValidatingAdmissionPolicy {name}"), policies.get_opt(name)).await?.is_none() {
@@ -34,7 +30,7 @@ pub async fn fault(client: &Client, name: &str) -> Result<Option<&'static str>, 
     Ok((!binds).then_some("its binding does not deny"))
 }
 
-/// Looks every minute until `stop`, and says in figures and log what it finds.
+/// Checks the policies every minute until `stop`, and reports the result in metrics and the log.
 pub async fn watch(client: Client, metrics: Arc<Metrics>, stop: CancellationToken) {
     loop {
         for name in POLICIES {
@@ -49,13 +45,13 @@ pub async fn watch(client: Client, metrics: Arc<Metrics>, stop: CancellationToke
                     }
                     metrics.policies.with_label_values(&[name]).set(i64::from(fault.is_none()));
                 }
-                // The figure stays as it was: nothing is known.
+                // The state is unknown, so the metric keeps its value.
                 Err(error) => tracing::warn!(%error, "cannot check whether the admission policies are enforced"),
             }
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
     }
 }

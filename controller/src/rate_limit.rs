@@ -3,27 +3,23 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// The same is told once in this time.
-const SPAN: Duration = Duration::from_secs(600);
-/// So many different things are told in this time.
-const MOST: usize = 100;
+/// Each key is allowed once per window.
+const WINDOW: Duration = Duration::from_secs(600);
+/// The limit of distinct keys per window.
+const MAX_KEYS: usize = 100;
 
-/// What was told lately.
 #[derive(Debug, Default)]
 pub(crate) struct RateLimiter {
-    told: BTreeMap<String, Instant>,
+    recent: BTreeMap<String, Instant>,
 }
 
-// === impl RateLimiter ===
-
 impl RateLimiter {
-    /// Whether `what` may be told at `now`.
-    pub(crate) fn allows(&mut self, what: String, now: Instant) -> bool {
-        self.told.retain(|_, told| now.saturating_duration_since(*told) < SPAN);
-        if self.told.len() >= MOST || self.told.contains_key(&what) {
+    pub(crate) fn allows(&mut self, key: String, now: Instant) -> bool {
+        self.recent.retain(|_, at| now.saturating_duration_since(*at) < WINDOW);
+        if self.recent.len() >= MAX_KEYS || self.recent.contains_key(&key) {
             return false;
         }
-        self.told.insert(what, now);
+        self.recent.insert(key, now);
         true
     }
 }
@@ -33,11 +29,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_is_told_once_in_ten_minutes_and_a_flood_of_different_things_ends() {
-        let (mut restraint, now) = (RateLimiter::default(), Instant::now());
-        assert!(restraint.allows("a".to_owned(), now) && !restraint.allows("a".to_owned(), now + SPAN / 2));
-        let told = (0..1000).filter(|number| restraint.allows(number.to_string(), now + SPAN / 2)).count();
-        assert_eq!(told, MOST - 1);
-        assert!(restraint.allows("a".to_owned(), now + SPAN));
+    fn each_key_is_allowed_once_per_window_and_distinct_keys_are_capped() {
+        let (mut limiter, now) = (RateLimiter::default(), Instant::now());
+        assert!(limiter.allows("a".to_owned(), now) && !limiter.allows("a".to_owned(), now + WINDOW / 2));
+        let allowed = (0..1000).filter(|number| limiter.allows(number.to_string(), now + WINDOW / 2)).count();
+        assert_eq!(allowed, MAX_KEYS - 1);
+        assert!(limiter.allows("a".to_owned(), now + WINDOW));
     }
 }

@@ -1,11 +1,11 @@
-//! The admission webhook: TLS, certificates that renew themselves, and the handler around [`crate::inject::review`].
+//! The admission webhook: TLS, automatic certificate renewal, and the handler around [`crate::inject::review`].
 //!
-//! Every replica serves it. While none does, pods that ask for injection are not created; nothing else is touched.
+//! Every replica serves it. While none does, pods that request injection cannot be created. Other pods are unaffected.
 
 pub mod certificates;
 pub mod configuration;
-pub mod keeper;
 mod live_state;
+pub mod renewal;
 mod request;
 pub mod serving;
 pub mod store;
@@ -20,6 +20,7 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Client;
 use serde_json::{Value, json};
 
+pub use crate::compat::webhook::*;
 use crate::database::audit;
 use crate::events::{Events, Note};
 use crate::http::{Reply, Service, reply};
@@ -30,17 +31,13 @@ use live_state::LiveState;
 
 /// Answers the API server's reviews at `/inject`.
 pub struct Webhook {
-    /// For all pods.
     pub options: Options,
-    /// Looks at what runs already.
+    /// Reads the existing pods and objects.
     pub client: Client,
-    /// Where refusals are told.
+    /// Records refusals.
     pub events: Events,
-    /// Figures.
     pub metrics: Arc<Metrics>,
 }
-
-// === impl Webhook ===
 
 impl Service for Webhook {
     fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
@@ -58,7 +55,7 @@ impl Webhook {
         }
         let body = match request::read(request).await {
             Ok(review) => review,
-            Err((status, why)) => return reply(status, "text/plain", why),
+            Err((status, message)) => return reply(status, "text/plain", message),
         };
         if body["request"]["kind"]["group"] == "regent.dev" {
             return reply(StatusCode::OK, "application/json", record_author(&body["request"]).to_string());
@@ -66,22 +63,22 @@ impl Webhook {
         match answer(&body, KNOWN, &self.options) {
             Ok(mut answer) => {
                 let request = &body["request"];
-                let why = match answer.outcome {
-                    Outcome::Judged { refusal: None } => LiveState::of(request, &self.client).against_change().await,
-                    Outcome::Leaves => LiveState::of(request, &self.client).against_leaving().await,
+                let message = match answer.outcome {
+                    Outcome::Judged { refusal: None } => LiveState::of(request, &self.client).change_refusal().await,
+                    Outcome::Leaves => LiveState::of(request, &self.client).opt_out_refusal().await,
                     _ => None,
                 };
-                if let Some(why) = why {
-                    answer = refusal(request, why);
+                if let Some(message) = message {
+                    answer = refusal(request, message);
                 }
-                self.tell(&body["request"], answer.outcome);
+                self.report(&body["request"], answer.outcome);
                 reply(StatusCode::OK, "application/json", answer.review.to_string())
             }
             Err(error) => reply(StatusCode::BAD_REQUEST, "text/plain", error.to_string()),
         }
     }
 
-    fn tell(&self, request: &Value, outcome: Outcome) {
+    fn report(&self, request: &Value, outcome: Outcome) {
         let (namespace, name) = (&request["namespace"], &request["object"]["metadata"]["name"]);
         match outcome {
             Outcome::Injected => {
@@ -98,12 +95,12 @@ impl Webhook {
                 let regarding =
                     owner.and_then(|owner| serde_json::from_value::<ObjectReference>(*owner).ok()).unwrap_or_default();
                 let note = Note::warning(reason, "Inject", message);
-                if !self.events.is_news(&regarding, &note) {
+                if !self.events.should_record(&regarding, &note) {
                     return;
                 }
                 tracing::warn!(%namespace, pod = %name, reason, message = note.text, "refused");
                 if regarding.uid.is_some() {
-                    self.events.tell(regarding, note);
+                    self.events.record(regarding, note);
                 }
             }
         }

@@ -1,7 +1,7 @@
 //! The controller against a real API server: `chaos/kube/up.sh --level api`, or what `REGENT_TEST_KUBECONFIG` names.
 //!
-//! Pods are made by hand, and their status too. A whole cluster leaves them to the tests: it cannot make pods of these
-//! StatefulSets, whose service account does not exist, and schedules none.
+//! The tests create pods and their status themselves. A full cluster does not interfere: it cannot create pods for these
+//! StatefulSets, whose ServiceAccount does not exist, and it schedules none.
 #![allow(clippy::unwrap_used, reason = "in a test a panic is the message")]
 
 #[path = "api/certificates.rs"]
@@ -22,6 +22,8 @@ mod objects;
 mod policy;
 #[path = "api/ports.rs"]
 mod ports;
+#[path = "api/repoint.rs"]
+mod repoint;
 #[path = "api/rest.rs"]
 mod rest;
 #[path = "api/scale.rs"]
@@ -30,5 +32,3 @@ mod scale;
 mod support;
 #[path = "api/watching.rs"]
 mod watching;
-#[path = "api/ways.rs"]
-mod ways;

@@ -38,9 +38,7 @@ pub struct Rule {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Names {
-    /// Every value.
     All,
-    /// Exactly these.
     Only(Vec<String>),
     /// Groups or patterns, which only the server can resolve.
     Patterns(Vec<String>),
@@ -71,20 +69,19 @@ pub fn bypassed(rules: &[Rule], forwarders: &[Forwarder]) -> Vec<String> {
     for (index, rule) in rules.iter().enumerate().filter(|(_, rule)| !rule.admits_any_address()) {
         let (earlier, later) = (&rules[..index], &rules[index + 1..]);
         let mut warn = |effect: &str, applies: &dyn Fn(&Forwarder) -> bool| {
-            let through = forwarders.iter().filter(|one| applies(one) && !rule.is_shadowed(earlier, one));
-            let names: Vec<_> = through.map(|one| one.name.as_str()).collect();
+            let through = forwarders.iter().filter(|each| applies(each) && !rule.is_shadowed(earlier, each));
+            let names: Vec<_> = through.map(|each| each.name.as_str()).collect();
             if !names.is_empty() {
                 warnings.push(format!("{} {effect} through {}", rule.name, names.join(", ")));
             }
         };
-        warn("admits clients from other addresses", &|one| rule.is_widened(earlier, later, one));
-        warn("does not apply to clients that connect", &|one| rule.is_evaded(later, one));
+        warn("admits clients from other addresses", &|each| rule.is_widened(earlier, later, each));
+        warn("does not apply to clients that connect", &|each| rule.is_evaded(later, each));
     }
     warnings
 }
 
 impl Forwarder {
-    /// See the fields.
     #[must_use]
     pub fn new(name: String, addresses: Vec<IpAddr>, clients: Vec<Network>) -> Self {
         Self { name, addresses, clients }
@@ -92,7 +89,6 @@ impl Forwarder {
 }
 
 impl Rule {
-    /// See the fields.
     #[must_use]
     pub fn new(name: String, scope: Vec<Names>, networks: Option<Vec<Network>>, terms: Option<usize>) -> Self {
         Self { name, scope, networks, terms }
@@ -106,8 +102,9 @@ impl Rule {
         // Direct clients that a stricter rule catches never reach the rules after it.
         let reached =
             later.iter().take_while(|other| other.terms == self.terms || !other.overlaps(self) || !other.concerns(forwarder));
-        let alike = earlier.iter().chain([self]).chain(reached).filter(|other| other.terms == self.terms && other.covers(self));
-        let intended: Vec<_> = alike.flat_map(|other| other.networks.iter().flatten().copied()).collect();
+        let equivalent =
+            earlier.iter().chain([self]).chain(reached).filter(|other| other.terms == self.terms && other.covers(self));
+        let intended: Vec<_> = equivalent.flat_map(|other| other.networks.iter().flatten().copied()).collect();
         forwarder.clients.iter().any(|clients| !clients.is_within(&intended))
     }
 

@@ -42,14 +42,12 @@ pub enum Role {
 pub struct Identity {
     /// The name in the audit log.
     pub name: String,
-    /// What the caller may do.
     pub role: Role,
 }
 
 /// One line of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedToken {
-    /// Whose token it is.
     pub identity: Identity,
     sha256: String,
 }
@@ -126,7 +124,8 @@ impl NamedToken {
 
     /// Parses a file. An error names the line, and quotes nothing.
     pub fn parse_all(text: &str) -> Result<Vec<Self>, String> {
-        let parse = |(number, line): (usize, &str)| Self::parse(line).map_err(|why| format!("line {number}: {why}")).transpose();
+        let parse =
+            |(number, line): (usize, &str)| Self::parse(line).map_err(|reason| format!("line {number}: {reason}")).transpose();
         (1..).zip(text.lines()).filter_map(parse).collect()
     }
 }
@@ -161,10 +160,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_authenticates_its_token_and_not_its_hash() {
+    fn token_matches_but_its_stored_hash_does_not() {
         let line = NamedToken::new("dba", Role::Operate, "secret").unwrap();
-        let read = NamedToken::parse_all(&format!("\u{feff}# on call\r\n{line}\r\n")).unwrap().remove(0);
-        assert_eq!((read.matches("secret"), read.matches(&line.sha256), read.identity.role), (true, false, Role::Operate));
+        let parsed = NamedToken::parse_all(&format!("\u{feff}# on call\r\n{line}\r\n")).unwrap().remove(0);
+        assert_eq!((parsed.matches("secret"), parsed.matches(&line.sha256), parsed.identity.role), (true, false, Role::Operate));
         assert!(NamedToken::parse_all("\ndba admin secret").unwrap_err().starts_with("line 2"));
         assert!(NamedToken::new("a admin", Role::View, "secret").is_err());
     }

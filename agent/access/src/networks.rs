@@ -94,14 +94,14 @@ impl From<Network> for String {
 #[derive(Debug)]
 pub struct AllowList {
     networks: Vec<Network>,
-    logged: Mutex<Option<Instant>>,
+    logged_at: Mutex<Option<Instant>>,
 }
 
 impl AllowList {
     /// Admits only these networks.
     #[must_use]
     pub fn new(networks: Vec<Network>) -> Self {
-        Self { networks, logged: Mutex::default() }
+        Self { networks, logged_at: Mutex::default() }
     }
 
     /// Whether `client` may connect.
@@ -109,9 +109,9 @@ impl AllowList {
         if self.networks.iter().any(|network| network.contains(client)) {
             return true;
         }
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
-        if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-            *logged = Some(Instant::now());
+        let mut logged_at = self.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            *logged_at = Some(Instant::now());
             tracing::warn!(client = %client.to_canonical(), "Refused a client outside the allow list (logged once per minute)");
         }
         false

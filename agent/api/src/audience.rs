@@ -10,7 +10,7 @@ use std::io::{self, Write};
 use prometheus::proto::MetricFamily;
 use regent_access::WITHHELD;
 use regent_core::message::PeerReply;
-use regent_core::versions::DATA_OF_NEWER;
+use regent_core::versions::DATA_TOO_NEW;
 use regent_core::{Reason, compat};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -70,9 +70,9 @@ fn withhold(text: &str) -> String {
         return String::new();
     }
     // Released clients match these words instead of a code.
-    let prefixes = [compat::SILENT, compat::NEW_PASSWORDS].into_iter().filter(|words| text.starts_with(words));
-    let phrases = [DATA_OF_NEWER, "write probe: "].into_iter().filter(|words| text.contains(words));
-    let kept: Vec<_> = prefixes.chain(phrases).map(|words| words.trim_end_matches(": ")).chain([WITHHELD]).collect();
+    let prefixes = [compat::UNREACHABLE, compat::NEW_PASSWORDS].into_iter().filter(|phrase| text.starts_with(phrase));
+    let phrases = [DATA_TOO_NEW, "write probe: "].into_iter().filter(|phrase| text.contains(phrase));
+    let kept: Vec<_> = prefixes.chain(phrases).map(|phrase| phrase.trim_end_matches(": ")).chain([WITHHELD]).collect();
     let mut reasons: Vec<_> = Reason::CATALOG.iter().map(|(reason, ..)| *reason).filter(|reason| reason.is_in(text)).collect();
     reasons.sort_by_key(|reason| text.find(reason.code()).unwrap_or(usize::MAX));
     reasons.into_iter().fold(kept.join(": "), |message, reason| reason.tag(message))
@@ -196,7 +196,7 @@ mod tests {
     fn only_known_codes_and_released_wording_remain() {
         assert_eq!(withhold("x [DiskFull] [secret] y [LoginFailed]"), "details withheld [DiskFull] [LoginFailed]");
         assert_eq!(withhold("silent for 9 s; secret"), "silent: details withheld [MemberUnreachable]");
-        assert_eq!(public("", &format!("secret: {DATA_OF_NEWER}")), format!("{DATA_OF_NEWER}: details withheld [DataTooNew]"));
+        assert_eq!(public("", &format!("secret: {DATA_TOO_NEW}")), format!("{DATA_TOO_NEW}: details withheld [DataTooNew]"));
     }
 
     #[test]
@@ -212,8 +212,8 @@ mod tests {
 
     #[test]
     fn positions_under_numeric_keys_are_public() {
-        let beginnings = BTreeMap::from([("held", BTreeMap::from([(7, json!({ "mariadb": "0-1-5" }))]))]);
-        assert_eq!(public("/site", &beginnings), json!(beginnings));
+        let epoch_starts = BTreeMap::from([("held", BTreeMap::from([(7, json!({ "mariadb": "0-1-5" }))]))]);
+        assert_eq!(public("/site", &epoch_starts), json!(epoch_starts));
     }
 
     #[test]

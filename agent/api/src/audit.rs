@@ -77,8 +77,8 @@ pub(crate) async fn end(request: Request, path: &str, reply: &Reply) -> Request 
     Request { status: Some(reply.status().as_u16()), error, ..request }
 }
 
-fn shorten(text: &str, most: usize) -> String {
-    text.char_indices().nth(most).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
+fn shorten(text: &str, max_chars: usize) -> String {
+    text.char_indices().nth(max_chars).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
 }
 
 #[cfg(test)]

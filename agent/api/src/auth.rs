@@ -13,20 +13,19 @@ use subtle::ConstantTimeEq;
 /// Shorter tokens can be guessed.
 const TOKEN_MIN: usize = 16;
 
-/// What is known of the other side of a connection.
+/// The client of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) address: Option<IpAddr>,
     /// The name of its certificate, if that was verified and gives the right to change the cluster.
     pub(crate) certificate: Option<String>,
-    /// Others may read along: plain HTTP from another machine.
+    /// The connection can be intercepted: plain HTTP from another machine.
     pub(crate) exposed: bool,
     pub(crate) tls: bool,
 }
 
-/// The rule for changes.
 #[derive(Debug, Default)]
-pub(crate) struct Guard {
+pub(crate) struct Authenticator {
     token_file: Option<PathBuf>,
     named_tokens_file: Option<PathBuf>,
     proxy_token_file: Option<PathBuf>,
@@ -37,23 +36,19 @@ pub(crate) struct Guard {
     file_error: Mutex<String>,
 }
 
-/// A change that is not allowed.
+/// The status and message of a rejected request.
 pub(crate) type Denied = (StatusCode, String);
 
-// === impl Peer ===
-
 impl Peer {
-    /// Of a connection without TLS.
+    /// A client without TLS.
     pub(crate) fn plain(address: IpAddr) -> Self {
         Self { address: Some(address), certificate: None, exposed: !address.to_canonical().is_loopback(), tls: false }
     }
 }
 
-// === impl Guard ===
-
-impl Guard {
-    /// A token in `token_file` gives the right; without one only a certificate does. With `token_needs_tls` a token that
-    /// others may have read is refused, else it is logged once.
+impl Authenticator {
+    /// Without a token file, only client certificates are accepted. A token sent over plain HTTP from another machine is rejected
+    /// with `token_needs_tls`, and otherwise causes one warning.
     pub(crate) fn new(token_file: Option<PathBuf>, token_needs_tls: bool) -> Self {
         Self { token_file, token_needs_tls, ..Self::default() }
     }
@@ -62,30 +57,30 @@ impl Guard {
         Self { named_tokens_file, proxy_token_file, ..self }
     }
 
-    /// Finds out who the caller is. The files are read each time, so that a rotated or revoked token counts at once.
-    pub(crate) async fn check(&self, peer: Peer, headers: &HeaderMap) -> Result<Identity, Denied> {
+    /// Reads the token files each time, so that a rotation or revocation takes effect immediately.
+    pub(crate) async fn authenticate(&self, peer: Peer, headers: &HeaderMap) -> Result<Identity, Denied> {
         if let Some(name) = peer.certificate {
             return Ok(Identity { name, role: Role::Admin });
         }
         if self.token_file.is_none() && self.named_tokens_file.is_none() {
-            let why = "this request needs a client certificate: pass --cert and --key, or set token_file at the agent";
-            return Err((StatusCode::FORBIDDEN, why.to_owned()));
+            let reason = "this request needs a client certificate: pass --cert and --key, or set token_file at the agent";
+            return Err((StatusCode::FORBIDDEN, reason.to_owned()));
         }
-        let given = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).and_then(|value| {
+        let presented = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).and_then(|value| {
             let (scheme, token) = value.split_once(' ')?;
             scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
         });
-        let Some(given) = given else {
-            let why = "this request needs a client certificate or a bearer token: pass --token-file or --cert and --key";
-            return Err((StatusCode::UNAUTHORIZED, why.to_owned()));
+        let Some(presented) = presented else {
+            let reason = "this request needs a client certificate or a bearer token: pass --token-file or --cert and --key";
+            return Err((StatusCode::UNAUTHORIZED, reason.to_owned()));
         };
         if peer.exposed && self.token_needs_tls {
-            let why = "the token came over plain HTTP, where others may read it: use https, and replace the agents' token";
-            return Err((StatusCode::FORBIDDEN, why.to_owned()));
+            let reason = "the token came over plain HTTP, where others may read it: use https, and replace the agents' token";
+            return Err((StatusCode::FORBIDDEN, reason.to_owned()));
         }
-        let Some(identity) = self.identify(given).await.map_err(|why| self.unusable_file(why))? else {
-            let why = "the bearer token is wrong: compare it with the agent's token_file or named_tokens_file";
-            return Err((StatusCode::UNAUTHORIZED, why.to_owned()));
+        let Some(identity) = self.identify(presented).await.map_err(|reason| self.unusable_file(reason))? else {
+            let reason = "the bearer token is wrong: compare it with the agent's token_file or named_tokens_file";
+            return Err((StatusCode::UNAUTHORIZED, reason.to_owned()));
         };
         if peer.exposed && !self.warned.swap(true, Ordering::Relaxed) {
             tracing::warn!("a token came over plain HTTP, where others may read it: use https, or set token_needs_tls");
@@ -94,25 +89,25 @@ impl Guard {
     }
 
     /// The caller is not authenticated, so only the log describes the file.
-    fn unusable_file(&self, why: String) -> Denied {
+    fn unusable_file(&self, reason: String) -> Denied {
         let mut logged = self.file_error.lock().unwrap_or_else(PoisonError::into_inner);
-        if *logged != why {
-            tracing::warn!("{why}");
-            *logged = why;
+        if *logged != reason {
+            tracing::warn!("{reason}");
+            *logged = reason;
         }
         (StatusCode::SERVICE_UNAVAILABLE, "the agent cannot use its token_file or named_tokens_file: read its log".to_owned())
     }
 
     /// The shared token comes first, so that a damaged file of named tokens does not lock it out.
-    async fn identify(&self, given: &str) -> Result<Option<Identity>, String> {
+    async fn identify(&self, presented: &str) -> Result<Option<Identity>, String> {
         if let Some(file) = &self.token_file
-            && is_listed(file, given).await?
+            && is_listed(file, presented).await?
         {
             return Ok(Some(Identity { name: "shared token".to_owned(), role: Role::Admin }));
         }
         if let Some(file) = &self.proxy_token_file
             && tokio::fs::try_exists(file).await.unwrap_or(true)
-            && is_listed(file, given).await?
+            && is_listed(file, presented).await?
         {
             return Ok(Some(Identity { name: "proxy token".to_owned(), role: Role::Proxy }));
         }
@@ -120,18 +115,19 @@ impl Guard {
         let text = tokio::fs::read_to_string(file).await.map_err(|error| error.to_string());
         let tokens = text
             .and_then(|text| NamedToken::parse_all(&text))
-            .map_err(|why| format!("cannot read the agent's named_tokens_file: {why}"))?;
-        Ok(tokens.into_iter().find(|token| token.matches(given)).map(|token| token.identity))
+            .map_err(|reason| format!("cannot read the agent's named_tokens_file: {reason}"))?;
+        Ok(tokens.into_iter().find(|token| token.matches(presented)).map(|token| token.identity))
     }
 }
 
 /// All lines are compared, so that the time does not tell which one matches.
-async fn is_listed(file: &Path, given: &str) -> Result<bool, String> {
-    Ok(read(file).await?.iter().fold(0, |fits, token| fits | token.as_bytes().ct_eq(given.as_bytes()).unwrap_u8()) != 0)
+async fn is_listed(file: &Path, presented: &str) -> Result<bool, String> {
+    Ok(read_tokens(file).await?.iter().fold(0, |found, token| found | token.as_bytes().ct_eq(presented.as_bytes()).unwrap_u8())
+        != 0)
 }
 
-/// One on each line: while a token is changed, the old one is good beside the new one.
-async fn read(file: &Path) -> Result<Vec<String>, String> {
+/// One token per line, so that the old and the new token are both valid during a rotation.
+async fn read_tokens(file: &Path) -> Result<Vec<String>, String> {
     let text = tokio::fs::read_to_string(file)
         .await
         .map_err(|error| format!("cannot read the agent's token file {}: {error}", file.display()))?;
@@ -151,7 +147,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_token_that_others_may_read_is_refused_where_tls_is_demanded() {
+    async fn remote_plaintext_token_is_rejected_if_tls_is_required() {
         let mut file = tempfile::NamedTempFile::new().expect("file");
         file.write_all(b"0123456789abcdef0123").expect("written");
         let file = Some(file.path().to_owned());
@@ -160,45 +156,49 @@ mod tests {
             ["127.0.0.1", "::1", "::ffff:127.0.0.1", "10.0.0.7", "2001:db8::7"].map(|text| text.parse().expect("address"));
         let mut allowed = Vec::new();
         for needs_tls in [true, false] {
-            let guard = Guard::new(file.clone(), needs_tls);
+            let auth = Authenticator::new(file.clone(), needs_tls);
             for peer in peers {
-                allowed.push(guard.check(Peer::plain(peer), &headers).await.is_ok());
+                allowed.push(auth.authenticate(Peer::plain(peer), &headers).await.is_ok());
             }
-            assert!(guard.check(Peer::default(), &headers).await.is_ok(), "over TLS");
+            assert!(auth.authenticate(Peer::default(), &headers).await.is_ok(), "over TLS");
         }
         assert_eq!(allowed, [true, true, true, false, false, true, true, true, true, true]);
     }
 
     #[tokio::test]
-    async fn every_line_of_the_file_is_a_token_while_it_is_changed() {
+    async fn old_and_new_tokens_are_both_valid_during_rotation() {
         let file = tempfile::NamedTempFile::new().expect("file");
-        let guard = Guard::new(Some(file.path().to_owned()), false);
+        let auth = Authenticator::new(Some(file.path().to_owned()), false);
         let mut allowed = Vec::new();
         for text in ["old-0123456789abcdef", "new-0123456789abcdef\nold-0123456789abcdef\n", "new-0123456789abcdef\n"] {
             std::fs::write(file.path(), text).expect("written");
             for token in ["Bearer old-0123456789abcdef", "Bearer new-0123456789abcdef"] {
                 let headers = HeaderMap::from_iter([(AUTHORIZATION, HeaderValue::from_static(token))]);
-                allowed.push(guard.check(Peer::default(), &headers).await.is_ok());
+                allowed.push(auth.authenticate(Peer::default(), &headers).await.is_ok());
             }
         }
         assert_eq!(allowed, [true, false, true, true, false, true]);
     }
 
     #[tokio::test]
-    async fn a_proxy_token_counts_as_soon_as_its_file_exists() {
+    async fn proxy_token_is_accepted_as_soon_as_its_file_exists() {
         let directory = tempfile::tempdir().unwrap();
         let (file, token) = (directory.path().join("proxy-token"), "old-0123456789abcdef");
-        let guard = Guard::default().with_role_tokens(None, Some(file.clone()));
-        assert_eq!(guard.identify(token).await, Ok(None));
+        let auth = Authenticator::default().with_role_tokens(None, Some(file.clone()));
+        assert_eq!(auth.identify(token).await, Ok(None));
         std::fs::write(file, format!("new-0123456789abcdef\n{token}\n")).unwrap();
-        assert_eq!(guard.identify(token).await.unwrap().unwrap().role, Role::Proxy);
+        assert_eq!(auth.identify(token).await.unwrap().unwrap().role, Role::Proxy);
     }
 
     #[tokio::test]
     async fn a_certificate_needs_no_token() {
-        let guard = Guard::new(None, true);
-        assert!(guard.check(Peer { certificate: Some("client".to_owned()), ..Peer::default() }, &HeaderMap::new()).await.is_ok());
-        let (status, why) = guard.check(Peer::default(), &HeaderMap::new()).await.expect_err("nothing was shown");
-        assert_eq!(status, StatusCode::FORBIDDEN, "{why}");
+        let auth = Authenticator::new(None, true);
+        assert!(
+            auth.authenticate(Peer { certificate: Some("client".to_owned()), ..Peer::default() }, &HeaderMap::new())
+                .await
+                .is_ok()
+        );
+        let (status, reason) = auth.authenticate(Peer::default(), &HeaderMap::new()).await.expect_err("nothing was shown");
+        assert_eq!(status, StatusCode::FORBIDDEN, "{reason}");
     }
 }

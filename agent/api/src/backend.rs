@@ -3,33 +3,33 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
-use regent_core::backup::{BackupStatus, RestoreOptions, RestoreStatus, RestoreWish};
+use regent_core::backup::{BackupStatus, RestoreAction, RestoreOptions, RestoreStatus};
 use regent_core::view::{ClusterView, MemberView, SiteView};
 use regent_core::{Epoch, MemberId, Settings};
 
-/// The agent, as its API sees it. The readers answer from memory, at once.
+/// The agent behind the API. The getters return immediately, from memory.
 #[async_trait]
 pub trait Backend: Send + Sync {
-    /// This member.
     fn member(&self) -> MemberView;
 
     /// The cluster as this agent knows it.
     fn cluster(&self) -> ClusterView;
 
-    /// The same for probes and scrapes, which never end: the history may be left out, and what is known of other members may be older.
+    /// A cheap cluster status for the constant health checks and scrapes. It may omit the history, and its data on other members
+    /// may be stale.
     fn glance(&self) -> ClusterView {
         self.cluster()
     }
 
-    /// The same for somebody who looks at it: waits a moment where the leader must be asked first.
+    /// A fresh cluster status for users. It waits briefly if the Raft leader must be queried first.
     async fn told_cluster(&self) -> ClusterView {
         self.cluster()
     }
 
-    /// The settings that the agents agreed on.
+    /// The committed cluster settings.
     fn settings(&self) -> Settings;
 
-    /// Whether settings that are sound by themselves are so for the agents as they run now.
+    /// Checks otherwise valid settings against the running agents.
     async fn check_settings(&self, _settings: &Settings) -> Result<(), ActError> {
         Ok(())
     }
@@ -39,7 +39,7 @@ pub trait Backend: Send + Sync {
         ServerFacts::default()
     }
 
-    /// For another site.
+    /// The status that another site reads.
     fn site(&self) -> SiteView {
         SiteView::default()
     }
@@ -49,27 +49,24 @@ pub trait Backend: Send + Sync {
         true
     }
 
-    /// How the backups are; `None` where this member makes none.
+    /// `None` if this member takes no backups.
     async fn backups(&self) -> Option<BackupStatus> {
         None
     }
 
-    /// How far a restore in place is; `None` where none was ever asked for here.
+    /// The progress of an in-place restore, or `None` if none was ever requested on this member.
     ///
     /// # Errors
-    /// It cannot be told at the moment: there may be one.
+    /// The status is temporarily unknown, and a restore may exist.
     async fn restore(&self) -> Result<Option<RestoreStatus>, ActError> {
         Ok(None)
     }
 
-    /// Does what was asked for, or hands it to the leader. It returns when the request is agreed on; its effect is seen in
-    /// [`Backend::cluster`]. With `dry_run` it checks only and says what would be done. The API gives up after its request time-out.
+    /// Runs the action, or forwards it to the Raft leader. Returns once the request is committed; [`Backend::cluster`] shows its
+    /// effect. With `dry_run`, only checks it and returns the plan. The API stops waiting after its request timeout.
     async fn act(&self, action: Action) -> Result<serde_json::Value, ActError>;
 
-    /// Changes what is logged, in the syntax of `RUST_LOG`.
-    ///
-    /// # Errors
-    /// In words, what is wrong with the text.
+    /// Sets the log filter, in the syntax of `RUST_LOG`.
     fn set_log_level(&self, filter: &str) -> Result<(), String>;
 }
 
@@ -82,136 +79,117 @@ pub struct ServerFacts {
     pub system_id: Option<String>,
 }
 
-/// What can be asked of a cluster.
+/// A change requested through the API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Planned change of primary.
     Switchover {
-        /// To whom; the best candidate where nobody is named.
+        /// `None` selects the best candidate.
         to: Option<MemberId>,
-        /// Even if a replica cannot follow the new primary, for its server is older.
+        /// Proceed even if a replica's server version is too old to replicate from the new primary.
         force: bool,
-        /// From the server outside, or the other site, for which this cluster stands by: only who says so ends the writes there.
+        /// Cut over from the external primary or the other site. Its writes are never stopped without this flag.
         take_over: bool,
-        /// Check only.
         dry_run: bool,
     },
     /// Change of primary without the old one's help.
     Failover {
-        /// To whom; the best candidate where nobody is named.
+        /// `None` selects the best candidate.
         to: Option<MemberId>,
-        /// Appoint even a member that may lack acknowledged writes.
+        /// Promote a member even if it may lack acknowledged writes.
         allow_data_loss: bool,
-        /// As for a switchover.
+        /// Cutover, as for a switchover.
         take_over: bool,
-        /// Check only.
         dry_run: bool,
     },
-    /// Another cluster, which follows this one, takes the writes.
+    /// Demote this site, so that its standby cluster can accept writes.
     HandOver {
-        /// The identity of that cluster.
+        /// The standby cluster's ID.
         to: String,
-        /// Check only.
         dry_run: bool,
     },
-    /// That cluster does not take them after all: this one goes on.
+    /// Roll back a hand-over, so that this site accepts writes again.
     TakeBack {
-        /// The epoch here in which that cluster has them.
+        /// This site's epoch in which the standby cluster has write authority.
         epoch: Epoch,
     },
     /// Automatic failover off (true) or on.
     Pause(bool),
     /// Shut all servers down, or start them again.
-    SetStopped {
-        /// Whether to shut them down.
-        stopped: bool,
-        /// Check only.
-        dry_run: bool,
-    },
-    /// New settings, checked already.
+    SetStopped { stopped: bool, dry_run: bool },
+    /// Apply validated settings.
     SetSettings(Settings),
-    /// Copy the data of a replica anew.
+    /// Reclone a replica.
     Reinit {
-        /// Whose.
         member: MemberId,
         /// Even if it looks healthy.
         force: bool,
     },
     /// Compare the data with the primary's now.
     Verify {
-        /// Whose; all replicas' where nobody is named.
+        /// `None` means all replicas.
         member: Option<MemberId>,
     },
-    /// Make a backup now, from this member.
+    /// Start a base backup on this member.
     Backup,
-    /// Another password for an account of people's; only the primary's member does it.
+    /// Rotate the password of a user account. Only the primary's agent does this.
     Renew(NewPassword),
-    /// Prepare this member's data volume for a snapshot, or hear that it was cut.
-    Cut(Cut),
-    /// Bring the whole cluster back to another instant, while it runs; by this member.
+    /// Set or release the barrier for a snapshot of this member's data volume.
+    Cut(BarrierRequest),
+    /// Restore the running cluster to a point in time. This member performs the restore.
     Restore {
-        /// To which.
-        wish: RestoreWish,
-        /// Out of these backups; `None`: the cluster's own.
+        /// The recovery target.
+        wish: RestoreAction,
+        /// The backup history ID. `None` means the cluster's own.
         founding: Option<String>,
-        /// The other choices.
         options: RestoreOptions,
-        /// Check only.
         dry_run: bool,
     },
-    /// Go on without the others, a majority among them, that are lost for good.
+    /// Recover from permanent quorum loss.
     Recover {
-        /// Who is left; only this member itself can do it.
+        /// The surviving member, which must be the one that receives the request.
         member: MemberId,
-        /// All others.
+        /// All other members.
         lost: BTreeSet<MemberId>,
-        /// Check only.
         dry_run: bool,
     },
-    /// Remove a member from the cluster, for good.
+    /// Remove a member from the cluster permanently.
     Remove {
-        /// Whom.
         member: MemberId,
-        /// Even if the cluster tolerates less without it.
+        /// Proceed even if this lowers the cluster's fault tolerance.
         force: bool,
-        /// Check only.
         dry_run: bool,
     },
 }
 
-/// Another password for an account of people's.
+/// A password rotation for a user account.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewPassword {
-    /// Its name.
     pub account: String,
-    /// The password.
     pub password: Hidden,
-    /// How long the present one stays good beside it, s; 0: it ends at once.
+    /// Seconds for which the old password stays valid. 0 invalidates it immediately.
     #[serde(default)]
     pub keep_s: u64,
 }
 
-/// A snapshot of a data volume, which somebody else takes.
+/// A barrier request for a volume snapshot that another component takes.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Cut {
-    /// Its identity: letters, digits and `-`.
+pub struct BarrierRequest {
+    /// Letters, digits and `-`.
     pub id: String,
-    /// It was cut, or is not wanted any more.
+    /// Releases the barrier: the snapshot was taken or cancelled.
     #[serde(default)]
     pub over: bool,
 }
 
-/// A text that no log shows.
+/// A secret that is redacted in logs.
 #[derive(Clone, PartialEq, Eq, serde::Deserialize)]
 #[serde(transparent)]
 pub struct Hidden(String);
 
-// === impl Hidden ===
-
 impl Hidden {
-    /// The text.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0
@@ -224,22 +202,22 @@ impl std::fmt::Debug for Hidden {
     }
 }
 
-/// An action was not done. The message is for people and says what to do.
+/// A failed action. The message tells the user what to do.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ActError {
     /// The state of the cluster does not allow it; HTTP 409.
     #[error("{0}")]
     Conflict(String),
-    /// The same, but the cause may pass; HTTP 409 with `"retry": true`.
+    /// A conflict that may be temporary; HTTP 409 with `"retry": true`.
     #[error("{0}")]
     NotReady(String),
-    /// It makes no sense as it was asked; HTTP 422.
+    /// The request is invalid; HTTP 422.
     #[error("{0}")]
     Invalid(String),
-    /// Certainly not done: there is no leader; HTTP 503, and `regentctl` asks the next member.
+    /// Definitely not applied, because there is no leader; HTTP 503, and `regentctl` tries the next member.
     #[error("{0}")]
     Unavailable(String),
-    /// The leader was asked and did not answer: it may have been done; HTTP 504, and `regentctl` asks nobody else.
+    /// The leader did not reply, so it may have been applied; HTTP 504, and `regentctl` does not retry.
     #[error("{0}")]
     Unknown(String),
 }

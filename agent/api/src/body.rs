@@ -1,4 +1,4 @@
-//! Requests in, responses out: bounded bodies, JSON, plain errors.
+//! Reads size-limited request bodies, and builds JSON and error responses.
 
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Body, Bytes};
@@ -7,13 +7,11 @@ use hyper::{Response, StatusCode};
 use regent_core::replies::ErrorReply;
 use serde_json::{Value, json};
 
-/// Largest body of a request, bytes.
+/// The largest request body, in bytes.
 pub(crate) const BODY_MAX: usize = 64 * 1024;
 
-/// A response.
 pub(crate) type Reply = Response<Full<Bytes>>;
 
-/// A response with `content` of a media type.
 pub(crate) fn reply(status: StatusCode, media: &'static str, content: impl Into<Bytes>) -> Reply {
     let mut reply = Response::new(Full::new(content.into()));
     *reply.status_mut() = status;
@@ -22,7 +20,6 @@ pub(crate) fn reply(status: StatusCode, media: &'static str, content: impl Into<
     reply
 }
 
-/// A response with JSON.
 pub(crate) fn json_reply(status: StatusCode, value: &impl serde::Serialize) -> Reply {
     match serde_json::to_vec(value) {
         Ok(text) => reply(status, "application/json", text),

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 
-/// The port's certificates. Asked at each connection, so that renewed ones count at once.
+/// Queried for each connection, so that renewed certificates take effect immediately.
 pub trait Certificates: Debug + Send + Sync {
-    /// The server's side of a handshake. A client may come without a certificate; one that it shows is verified.
+    /// Client certificates are optional, but are verified if presented.
     fn config(&self) -> Arc<ServerConfig>;
 
     /// Whether the holder of this certificate, which was verified, may change the cluster. The leaf comes first.

@@ -30,81 +30,73 @@ use crate::health::Check;
 use crate::server::ApiOptions;
 use crate::slot::MovableSlot;
 
-/// First byte of a TLS connection: a record of the handshake.
-const TLS_BEGINS: u8 = 0x16;
-/// How long a client whose handshake failed may take to read why.
+/// The record type that starts every TLS connection.
+const TLS_HANDSHAKE: u8 = 0x16;
+/// How long a client whose handshake failed may take to read the alert.
 const LINGER: Duration = Duration::from_secs(1);
-/// Most bytes that a connection buffers.
 const BUFFER_MAX: usize = 64 * 1024;
-/// An answer that nobody takes for this long ends the connection, ms.
-const UNREAD_MS: u32 = 30_000;
+/// The connection is closed if the client reads nothing of a response for this long.
+const SEND_TIMEOUT_MS: u32 = 30_000;
 
-/// An accepted connection, and what it needs.
 pub(crate) struct Connection {
     /// The client's address.
     pub(crate) from: IpAddr,
-    /// Its place at the port.
-    pub(crate) place: Slot,
-    /// Answers.
+    pub(crate) slot: Slot,
     pub(crate) handler: Arc<Handler>,
-    /// Limits.
     pub(crate) options: Arc<ApiOptions>,
-    /// Lets a request under way end when the port closes.
+    /// Lets a running request finish when the listener closes.
     pub(crate) watcher: Watcher,
     /// True once the port closes.
     pub(crate) stopped: watch::Receiver<bool>,
 }
 
-/// A connection of which it is known what it speaks.
 enum Transport {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-/// What a client showed. Its connection may outlive its right.
+/// Rechecked for each request, because a connection may outlive the certificate's authorization.
 struct ClientCertificate {
     chain: Vec<CertificateDer<'static>>,
     tls: Arc<dyn Certificates>,
 }
 
-// === impl Connection ===
-
 impl Connection {
-    /// Answers until the client goes, says nothing for too long, or has to give way.
+    /// Serves requests until the client disconnects, times out or is evicted.
     pub(crate) async fn serve(self, stream: TcpStream) {
-        let Self { from, place, handler, options, watcher, mut stopped } = self;
+        let Self { from, slot, handler, options, watcher, mut stopped } = self;
         // Failures of these options only cost time.
         let _ = stream.set_nodelay(true);
-        let _ = rustix::net::sockopt::set_tcp_user_timeout(&stream, UNREAD_MS);
-        let begun = tokio::select! {
+        let _ = rustix::net::sockopt::set_tcp_user_timeout(&stream, SEND_TIMEOUT_MS);
+        let negotiated = tokio::select! {
             biased;
-            () = place.sent_away() => None,
-            // Until its first request is read, a connection ends with the port.
+            () = slot.evicted() => None,
+            // Until its first request is read, a connection closes with the listener.
             _ = stopped.wait_for(|stop| *stop) => None,
-            begun = begin(stream, Peer::plain(from), &options) => begun,
+            negotiated = negotiate(stream, Peer::plain(from), &options) => negotiated,
         };
-        let place = MovableSlot::new(from, place);
-        match begun {
-            Some((Transport::Plain(stream), peer)) => converse(stream, handler, (peer, None), place, &options, watcher).await,
+        let slot = MovableSlot::new(from, slot);
+        match negotiated {
+            Some((Transport::Plain(stream), peer)) => serve_http(stream, handler, (peer, None), slot, &options, watcher).await,
             Some((Transport::Tls(stream), peer)) => {
                 // Present only after the configured verifier has accepted them.
                 let chain = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
-                let shown = chain.zip(options.tls.clone()).map(|(chain, tls)| Arc::new(ClientCertificate { chain, tls }));
-                converse(stream, handler, (peer, shown), place, &options, watcher).await;
+                let cert = chain.zip(options.tls.clone()).map(|(chain, tls)| Arc::new(ClientCertificate { chain, tls }));
+                serve_http(stream, handler, (peer, cert), slot, &options, watcher).await;
             }
             None => {}
         }
     }
 }
 
-/// Looks at the first byte, and does the handshake of TLS; `None` for a client that says nothing in time or fails.
-async fn begin(stream: TcpStream, plain: Peer, options: &ApiOptions) -> Option<(Transport, Peer)> {
+/// Detects TLS by the first byte and runs the handshake. Returns `None` on a timeout or failure.
+async fn negotiate(stream: TcpStream, plain: Peer, options: &ApiOptions) -> Option<(Transport, Peer)> {
     let mut first = [0];
     match timeout(options.first_byte_timeout, stream.peek(&mut first)).await {
         Ok(Ok(1)) => {}
         _ => return None,
     }
-    let Some(tls) = options.tls.as_ref().filter(|_| first[0] == TLS_BEGINS) else {
+    let Some(tls) = options.tls.as_ref().filter(|_| first[0] == TLS_HANDSHAKE) else {
         return Some((Transport::Plain(stream), plain));
     };
     match timeout(options.handshake_timeout, TlsAcceptor::from(tls.config()).accept(stream).into_fallible()).await {
@@ -121,35 +113,35 @@ async fn begin(stream: TcpStream, plain: Peer, options: &ApiOptions) -> Option<(
     }
 }
 
-/// Closes so that the client reads why: what it sent meanwhile would else reset the connection.
+/// Drains the input before closing. Unread data would reset the connection before the client reads the alert.
 async fn linger(mut stream: TcpStream) -> io::Result<()> {
     stream.shutdown().await?;
     tokio::io::copy(&mut stream.take(BUFFER_MAX as u64), &mut tokio::io::sink()).await.map(|_| ())
 }
 
-async fn converse<S>(
+async fn serve_http<S>(
     stream: S,
     handler: Arc<Handler>,
-    (peer, shown): (Peer, Option<Arc<ClientCertificate>>),
-    place: MovableSlot,
+    (peer, cert): (Peer, Option<Arc<ClientCertificate>>),
+    slot: MovableSlot,
     options: &ApiOptions,
     watcher: Watcher,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let place = Arc::new(place);
-    let own = Arc::clone(&place);
+    let slot = Arc::new(slot);
+    let service_slot = Arc::clone(&slot);
     let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(Arc::clone(&own));
-        let is_health_check = Check::of(request.uri().path()).is_some();
-        let valid = shown.as_ref().filter(|shown| !is_health_check && shown.tls.may_change(&shown.chain));
-        let peer = Peer { certificate: valid.map(|shown| shown.tls.holder(&shown.chain)), ..peer.clone() };
-        let (handler, place) = (Arc::clone(&handler), Arc::clone(&own));
+        request.extensions_mut().insert(Arc::clone(&service_slot));
+        let is_health_check = Check::from_path(request.uri().path()).is_some();
+        let valid = cert.as_ref().filter(|cert| !is_health_check && cert.tls.may_change(&cert.chain));
+        let peer = Peer { certificate: valid.map(|cert| cert.tls.holder(&cert.chain)), ..peer.clone() };
+        let (handler, slot) = (Arc::clone(&handler), Arc::clone(&service_slot));
         async move {
-            place.current().stay();
-            let reply = handler.answer(request, peer).await;
-            // From here on it may be the client that takes its time.
-            place.current().rest();
+            slot.current().set_active();
+            let reply = handler.handle(request, peer).await;
+            // The connection can be evicted again, because the client may read slowly.
+            slot.current().set_idle();
             Ok::<_, Infallible>(reply)
         }
     });
@@ -160,7 +152,7 @@ async fn converse<S>(
         .serve_connection(TokioIo::new(stream), service);
     tokio::select! {
         biased;
-        () = place.evicted() => tracing::debug!("Closed an API connection to admit a newer one"),
+        () = slot.evicted() => tracing::debug!("Closed an API connection to admit a newer one"),
         ended = watcher.watch(served) => if let Err(error) = ended {
             tracing::debug!(%error, "API connection ended");
         }

@@ -20,7 +20,7 @@ pub trait Diagnostics: Send + Sync {
     async fn test_notifications(&self, actor: &str) -> Result<Value, ActError>;
 }
 
-/// What [`Diagnostics::read`] is asked for.
+/// The data that [`Diagnostics::read`] returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Topic {
     /// One page of the journal.

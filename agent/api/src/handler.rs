@@ -15,42 +15,36 @@ use regent_core::{EngineKind, Reason};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::auth::{Guard, Peer};
+use crate::auth::{Authenticator, Peer};
 use crate::backend::{ActError, Action, Backend};
 use crate::body::{Reply, error_reply, json_object, json_reply, not_allowed};
 use crate::diagnostics::{Diagnostics, Topic};
 use crate::health::Check;
 use crate::metrics::Metrics;
 use crate::query::{self, Query};
-use crate::{act, config};
+use crate::{actions, config};
 
 /// Followed by a member's name or id.
-const MEMBER: &str = "/members/";
+const MEMBERS_PREFIX: &str = "/members/";
 
-/// What all requests share.
+/// State shared by all requests.
 pub(crate) struct Handler {
-    /// The agent.
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) diagnostics: Option<Arc<dyn Diagnostics>>,
     pub(crate) proxies: Option<ProxyHandler>,
-    /// Figures and their registry.
     pub(crate) metrics: Arc<Metrics>,
-    /// The rule for changes.
-    pub(crate) guard: Guard,
-    /// Limit of one request, from its headers to its answer.
+    pub(crate) auth: Authenticator,
+    /// Covers the time from a request's headers to its response.
     pub(crate) request_timeout: Duration,
 }
 
-// === impl Handler ===
-
 impl Handler {
-    /// Answers within the request time-out.
-    pub(crate) async fn answer<B>(&self, request: Request<B>, peer: Peer) -> Reply
+    pub(crate) async fn handle<B>(&self, request: Request<B>, peer: Peer) -> Reply
     where
         B: Body<Data = Bytes>,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
-        let head = request.method() == Method::HEAD;
+        let is_head = request.method() == Method::HEAD;
         let mut reply = match timeout(self.request_timeout, self.route(request, peer)).await {
             Ok(reply) => reply,
             Err(_) => {
@@ -58,7 +52,7 @@ impl Handler {
                 error_reply(StatusCode::GATEWAY_TIMEOUT, message)
             }
         };
-        if head {
+        if is_head {
             *reply.body_mut() = Default::default();
         }
         reply
@@ -75,16 +69,16 @@ impl Handler {
             "/" => "/",
             path => path.trim_end_matches('/'),
         };
-        if let Some(check) = Check::of(path) {
+        if let Some(check) = Check::from_path(path) {
             return match head.method {
-                Method::GET | Method::HEAD => self.check(check, &query, true),
-                Method::OPTIONS => self.check(check, &query, false),
+                Method::GET | Method::HEAD => self.health_check(check, &query, true),
+                Method::OPTIONS => self.health_check(check, &query, false),
                 _ => not_allowed("GET, HEAD, OPTIONS"),
             };
         }
-        let reads = head.method == Method::GET || head.method == Method::HEAD;
-        if reads && public::PATHS.contains(&path) {
-            return self.public(path, &head.headers, peer).await;
+        let is_read = head.method == Method::GET || head.method == Method::HEAD;
+        if is_read && public::PATHS.contains(&path) {
+            return self.handle_public(path, &head.headers, peer).await;
         }
         let (methods, private): (_, &[Method]) = match path {
             "/config" => ("GET, HEAD, PATCH, PUT", &[Method::PATCH, Method::PUT]),
@@ -107,21 +101,21 @@ impl Handler {
             | "/notifications/test" => ("POST", &[Method::POST]),
             path if proxy::PATHS.contains(&path) => ("POST", &[Method::POST]),
             path if path == "/whoami" || Topic::of(path, &query).is_some() => ("GET", &[Method::GET]),
-            path if path.starts_with(MEMBER) => ("DELETE", &[Method::DELETE]),
+            path if path.starts_with(MEMBERS_PREFIX) => ("DELETE", &[Method::DELETE]),
             path if public::PATHS.contains(&path) => ("GET, HEAD", &[]),
             _ => return error_reply(StatusCode::NOT_FOUND, "no such path: see /cluster, /patroni, /history, /config, /metrics"),
         };
         if !private.contains(&head.method) {
             return not_allowed(methods);
         }
-        self.private(&head, path, &query, body, peer).await
+        self.handle_private(&head, path, &query, body, peer).await
     }
 
-    /// A change by somebody who may.
+    /// Applies a change. The caller is already authorized.
     async fn change(&self, method: &Method, path: &str, body: &[u8], query: &Query) -> Reply {
         let dry_run = query::flag(query, "dry_run");
-        if let Some(name) = path.strip_prefix(MEMBER) {
-            return match act::removal(name, self.backend.as_ref(), query::flag(query, "force"), dry_run) {
+        if let Some(name) = path.strip_prefix(MEMBERS_PREFIX) {
+            return match actions::removal(name, self.backend.as_ref(), query::flag(query, "force"), dry_run) {
                 Ok(action) => self.run(action).await,
                 Err(error) => act_error(&error),
             };
@@ -140,7 +134,7 @@ impl Handler {
                     | "/cut"
             )
         {
-            return act_error(&act::no_dry_run(path));
+            return act_error(&actions::no_dry_run(path));
         }
         if path == "/log-level" {
             return self.log_level(body);
@@ -152,7 +146,7 @@ impl Handler {
         if path == "/config" {
             return self.configure(body, method == Method::PATCH, dry_run).await;
         }
-        match act::action(path, body, self.backend.as_ref(), query) {
+        match actions::action(path, body, self.backend.as_ref(), query) {
             Ok(Some(action @ Action::Switchover { dry_run: true, .. })) if query::flag(query, "proxies") => {
                 result_reply(self.dry_run_with_proxies(action).await)
             }
@@ -168,18 +162,18 @@ impl Handler {
             (merge, body.as_object().map(serde_json::Map::len), body.get("pause"))
         {
             return match dry_run {
-                true => act_error(&act::no_dry_run("pause")),
+                true => act_error(&actions::no_dry_run("pause")),
                 false => self.run(Action::Pause(body["pause"] == true)).await,
             };
         }
-        // Without a cluster there is nothing to change, which is said later.
+        // Without a cluster the engine does not matter, because a later check rejects the change.
         let engine = self.backend.cluster().engine.unwrap_or(EngineKind::Postgres);
-        let settings = match config::settings(body, &self.backend.settings(), engine, merge) {
+        let settings = match config::apply(body, &self.backend.settings(), engine, merge) {
             Ok(settings) => settings,
             Err(error) => return act_error(&error),
         };
         match self.backend.check_settings(&settings).await {
-            Ok(()) if dry_run => json_reply(StatusCode::OK, &json!({ "dry_run": true, "settings": config::shown(&settings) })),
+            Ok(()) if dry_run => json_reply(StatusCode::OK, &json!({ "dry_run": true, "settings": config::to_json(&settings) })),
             Ok(()) => self.run(Action::SetSettings(settings)).await,
             Err(error) => act_error(&error),
         }
@@ -188,7 +182,7 @@ impl Handler {
     fn log_level(&self, body: &[u8]) -> Reply {
         match self.backend.set_log_level(String::from_utf8_lossy(body).trim()) {
             Ok(()) => json_reply(StatusCode::OK, &json!({})),
-            Err(why) => error_reply(StatusCode::UNPROCESSABLE_ENTITY, &why),
+            Err(reason) => error_reply(StatusCode::UNPROCESSABLE_ENTITY, &reason),
         }
     }
 

@@ -1,7 +1,7 @@
-//! The health paths: which of them a member answers with 200.
+//! Decides which health check paths return 200.
 //!
-//! `/primary` is 200 only while the member's database says that it is writable *and* the member holds a lease of the newest
-//! epoch. A replica is healthy while it runs and receives; frozen, detached or recloning it is not.
+//! `/primary` returns 200 only while the database reports that it is writable *and* the member holds a lease of the newest epoch.
+//! A replica is healthy while it runs and streams, but not while it is frozen for a failover, detached or recloning.
 
 use regent_core::message::{Role, ServerStatus};
 use regent_core::state::{Phase, SyncMode};
@@ -10,47 +10,42 @@ use regent_core::view::{ClusterView, MemberView};
 use crate::lag::{Lag, LagError};
 use crate::query::Query;
 
-/// A question of a load balancer or of the kubelet.
+/// A health check by a load balancer or the kubelet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Check {
-    /// May this member's server be written to?
     Primary,
-    /// Is it a replica, near enough?
+    /// A replica within the lag limit.
     Replica,
-    /// Either.
+    /// The primary or a replica.
     ReadOnly,
-    /// A replica of the sync set?
+    /// A replica in the sync set.
     Sync,
-    /// A replica outside it?
+    /// A replica outside the sync set.
     Async,
-    /// The primary or a replica of the sync set?
+    /// The primary or a replica in the sync set.
     ReadOnlySync,
-    /// A standby cluster's primary: never, there are none.
+    /// Patroni's standby leader. It always fails, because Regent has no such role.
     StandbyLeader,
-    /// Does the server answer?
+    /// The database server responds.
     Health,
-    /// Does the agent?
+    /// The agent makes progress.
     Liveness,
-    /// May it be counted as ready?
     Readiness,
 }
 
-/// A parameter that cannot be obeyed.
+/// An invalid or unsupported query parameter.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CheckError {
-    /// The lag.
     #[error(transparent)]
     Lag(#[from] LagError),
-    /// A filter that Patroni has and Regent has not: better refused than ignored.
+    /// A Patroni filter that Regent lacks. Rejecting it is safer than ignoring it.
     #[error("parameter '{0}' is not supported: only lag, replication_state=streaming and mode are")]
     Parameter(String),
 }
 
-// === impl Check ===
-
 impl Check {
-    /// The check of a path, with Patroni's aliases.
-    pub(crate) fn of(path: &str) -> Option<Self> {
+    /// Also accepts Patroni's aliases.
+    pub(crate) fn from_path(path: &str) -> Option<Self> {
         Some(match path {
             "/" | "/primary" | "/read-write" | "/master" | "/leader" => Self::Primary,
             "/replica" => Self::Replica,
@@ -66,7 +61,6 @@ impl Check {
         })
     }
 
-    /// Whether the answer is 200.
     pub(crate) fn passes(
         self,
         member: &MemberView,

@@ -14,18 +14,14 @@ pub(crate) enum Lag {
     Age(u64),
 }
 
-/// A text that is no lag.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LagError {
-    /// Not understood.
     #[error("lag '{0}' is invalid: give a number, bytes as 16kB, 10MB, 1GB, 1TB, or an age as 500ms, 5s, 1min")]
     Malformed(String),
-    /// Bytes where positions are counted in transactions.
+    /// A size in bytes for an engine that counts transactions.
     #[error("lag '{0}' is in bytes, but {1} counts transactions: give a plain number of transactions or an age such as 2s")]
     NoBytes(String, EngineKind),
 }
-
-// === impl Lag ===
 
 impl Lag {
     /// Reads `10MB`, `16 kB`, `1048576`, `2s`; units as in PostgreSQL's settings, where `kB` is 1024 bytes.
@@ -57,11 +53,11 @@ impl Lag {
         }
     }
 
-    /// Whether `member` is known to be at most this far behind; a lag that is not known is too much.
+    /// Whether the lag of `member` is within this limit. An unknown lag is not.
     pub(crate) fn allows(self, member: &MemberView) -> bool {
         match self {
-            Self::Amount(most) | Self::Bytes(most) => member.lag.is_some_and(|lag| lag <= most),
-            Self::Age(most) => member.lag_ms.is_some_and(|lag| lag <= most),
+            Self::Amount(max) | Self::Bytes(max) => member.lag.is_some_and(|lag| lag <= max),
+            Self::Age(max) => member.lag_ms.is_some_and(|lag| lag <= max),
         }
     }
 }
@@ -71,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn units_are_those_of_patroni_and_times() {
+    fn parses_patroni_size_units_and_time_units() {
         let cases = [
             ("1048576", Lag::Amount(1 << 20)),
             ("10MB", Lag::Bytes(10 << 20)),
@@ -90,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_with_the_way_out() {
+    fn invalid_lag_is_rejected_with_a_hint() {
         for text in ["", "MB", "10mb", "10XB", "-5", "1e3kB"] {
             assert!(matches!(Lag::parse(text, None), Err(LagError::Malformed(_))), "{text}");
         }

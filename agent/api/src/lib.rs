@@ -1,4 +1,4 @@
-//! HTTP API of an agent on one port: health paths as Patroni has them, status, actions, metrics.
+//! An agent's HTTP API on one port: Patroni-compatible health checks, status, actions and metrics.
 //!
 //! ```text
 //!   load balancers ── GET|HEAD|OPTIONS /primary /replica … ──► 200 or 503, from MemberView and ClusterView
@@ -13,13 +13,14 @@
 //! The health paths are answered from memory: no query, no lock held across an await, so that a load balancer learns of a change
 //! at its next check.
 
-mod act;
+mod actions;
 mod audience;
 mod audit;
 mod auth;
 mod backend;
 mod body;
 mod certificates;
+mod compat;
 mod config;
 mod connection;
 mod diagnostics;
@@ -33,8 +34,9 @@ mod query;
 mod server;
 mod slot;
 
+pub use crate::compat::root::*;
 pub use audience::without_details;
-pub use backend::{ActError, Action, Backend, Cut, Hidden, NewPassword, ServerFacts};
+pub use backend::{ActError, Action, Backend, BarrierRequest, Hidden, NewPassword, ServerFacts};
 pub use certificates::Certificates;
 pub use diagnostics::{Diagnostics, Topic};
 pub use metrics::Metrics;

@@ -39,55 +39,37 @@ pub use raft::{RaftMetrics, RaftState};
 pub use rejoin::RejoinMetrics;
 pub use verify::VerifyMetrics;
 
-/// All figures of an agent, and the registry that they are in.
+/// All metrics of an agent, and their registry.
 #[derive(Clone, Debug)]
 pub struct Metrics {
     registry: Registry,
-    /// Server, role, position, sync set: from the views.
+    /// Server, role, position and sync set, derived from the status.
     pub member: MemberMetrics,
-    /// Health probes.
     pub probes: ProbeMetrics,
-    /// Renewals and fences.
     pub lease: LeaseMetrics,
-    /// Failovers and switchovers.
     pub failover: FailoverMetrics,
-    /// Former primaries that come back.
     pub rejoin: RejoinMetrics,
     /// Operations on the local server.
     pub operations: OperationMetrics,
-    /// Comparison with the primary's data.
+    /// Consistency checks against the primary.
     pub verify: VerifyMetrics,
-    /// Backups.
     pub backup: BackupMetrics,
-    /// The member's own certificate.
     pub certificate: CertificateMetrics,
-    /// What the database server counts.
     pub database: DatabaseMetrics,
-    /// Consensus.
     pub raft: RaftMetrics,
     /// The API port.
     pub port: PortMetrics,
-    /// This process.
     pub process: ProcessMetrics,
 }
 
-// === impl Metrics ===
-
 impl Metrics {
-    /// A registry whose every series says which cluster and member it is of.
-    ///
-    /// # Errors
-    /// When a label is malformed.
+    /// Creates a registry that adds the labels `cluster` and `member` to every series.
     pub fn registry(cluster: &str, member: &str) -> Result<Registry, prometheus::Error> {
         let labels = [("cluster", cluster), ("member", member)];
         let labels: HashMap<_, _> = labels.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         Registry::new_custom(None, Some(labels))
     }
 
-    /// Makes all figures and registers them.
-    ///
-    /// # Errors
-    /// When one of the names is registered already.
     pub fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
         Ok(Self {
             registry: registry.clone(),
@@ -107,7 +89,7 @@ impl Metrics {
         })
     }
 
-    /// Takes the gauges from the views; the API does so at each scrape.
+    /// Updates the gauges from the status. The API calls it at each scrape.
     pub fn observe(&self, member: &MemberView, cluster: &ClusterView) {
         self.member.observe(member, cluster);
         self.verify.observe(member);
@@ -121,9 +103,6 @@ impl Metrics {
     }
 
     /// The text that Prometheus scrapes.
-    ///
-    /// # Errors
-    /// When a family cannot be encoded.
     pub fn encode(&self) -> Result<Vec<u8>, prometheus::Error> {
         let mut text = Vec::new();
         TextEncoder::new().encode(&self.registry.gather(), &mut text)?;

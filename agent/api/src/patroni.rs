@@ -1,4 +1,4 @@
-//! JSON as Patroni's clients expect it, beside Regent's own.
+//! Patroni-compatible JSON, extended with Regent's own fields.
 
 use regent_core::message::{Role, ServerStatus};
 use regent_core::serving::Serving;
@@ -69,22 +69,22 @@ fn cluster(view: &ClusterView) -> Value {
     body
 }
 
-/// The same, to be written. As a tree of values a long history takes ten times its text.
+/// The reply of `/cluster`. The history is serialized directly, because a `Value` takes ten times the memory of its text.
 pub(crate) fn cluster_with_history(mut view: ClusterView) -> impl serde::Serialize {
     #[derive(serde::Serialize)]
     struct ClusterWithHistory {
         #[serde(flatten)]
-        present: Value,
+        status: Value,
         history: Vec<HistoryEntry>,
     }
     let history = std::mem::take(&mut view.history);
-    let mut present = cluster(&view);
-    present.as_object_mut().map(|fields| fields.remove("history"));
-    ClusterWithHistory { present, history }
+    let mut status = cluster(&view);
+    status.as_object_mut().map(|fields| fields.remove("history"));
+    ClusterWithHistory { status, history }
 }
 
 /// The member that `text` names: its name, `m7`, or 7.
-pub(crate) fn find(view: &ClusterView, text: &str) -> Option<MemberId> {
+pub(crate) fn find_member(view: &ClusterView, text: &str) -> Option<MemberId> {
     let by_name = view.members.iter().find(|member| member.name == text);
     let by_id = || {
         let id = MemberId(text.strip_prefix('m').unwrap_or(text).parse().ok()?);
@@ -121,7 +121,7 @@ fn timeline(member: &MemberView, cluster: &ClusterView) -> Option<u32> {
     position.split_once(':')?.0.parse().ok()
 }
 
-/// Patroni's words for the state of a server.
+/// Patroni's name for the state of a server.
 fn state(server: ServerStatus) -> &'static str {
     match server {
         ServerStatus::Unknown => "unknown",

@@ -37,7 +37,6 @@ pub trait ProxyBackend: Send + Sync {
 /// One proxy in the reply to a dry run.
 #[derive(Clone, Debug, Serialize)]
 pub struct ProxySessions {
-    /// The proxy's name.
     pub name: String,
     /// If false, nothing is known about its sessions.
     pub answered: bool,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// Parameters by name; the last one of a name counts.
+/// Parameters by name. The last duplicate wins.
 pub(crate) type Query = BTreeMap<String, String>;
 
 /// Splits `lag=10MB&mode=apply`. A name without a value has the value "".

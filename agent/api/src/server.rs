@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::server::graceful::GracefulShutdown;
-use regent_connlimit::{Limiter, Limits, Yields};
+use regent_connlimit::{Eviction, Limiter, Limits};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, yield_now};
 use tokio::time::{Instant, timeout};
 
-use crate::auth::Guard;
+use crate::auth::Authenticator;
 use crate::backend::Backend;
 use crate::certificates::Certificates;
 use crate::connection::Connection;
@@ -27,52 +27,41 @@ use crate::proxies::ProxyBackend;
 
 /// Pause after a failed accept (no file descriptors left).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// How long a stopping API waits for requests under way.
+/// How long a shutdown waits for running requests.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
-/// Connections that the kernel may hold before they are accepted; it has a limit of its own.
+/// The listen backlog. The kernel may cap it.
 const BACKLOG: u32 = 4096;
-/// A crowd at the port is logged so often.
-const TELL: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Options of the API.
 #[derive(Clone, Debug)]
 pub struct ApiOptions {
-    /// Where it listens.
     pub listen: SocketAddr,
-    /// Certificates for the clients that begin TLS; `None` for plain HTTP only.
+    /// Certificates for TLS clients; `None` for plain HTTP only.
     pub tls: Option<Arc<dyn Certificates>>,
-    /// File with the bearer token that allows changes; read at each change. Without it only a client certificate does.
+    /// The file with the bearer token for changes, read at each change. Without it, changes need a client certificate.
     pub token_file: Option<PathBuf>,
-    /// Refuses the token over plain HTTP from other machines; else it is taken, and logged once.
+    /// Rejects tokens sent over plain HTTP from other machines. Otherwise they are accepted, with one warning.
     pub token_needs_tls: bool,
-    /// Most connections at a time. Beyond it idle ones give way to new ones.
+    /// At this limit, idle connections are evicted to admit new ones.
     pub max_connections: usize,
-    /// Most of them from one address.
+    /// The maximum number of connections per client address.
     pub max_each: usize,
-    /// Limit for the first byte of a connection.
     pub first_byte_timeout: Duration,
-    /// Limit for the headers of a request, idle time of a kept connection included.
+    /// Includes the idle time of a keep-alive connection.
     pub header_timeout: Duration,
-    /// Limit of a TLS handshake.
     pub handshake_timeout: Duration,
-    /// Limit of one request.
     pub request_timeout: Duration,
 }
 
 /// The API did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
-    /// The address is taken or not ours.
+    /// The address is in use or not local.
     #[error("cannot open API port {address}: {source}: choose a free address in the configuration file")]
-    Listen {
-        /// Which.
-        address: SocketAddr,
-        /// What the kernel said.
-        source: io::Error,
-    },
+    Listen { address: SocketAddr, source: io::Error },
 }
 
-/// A running API. Dropping it closes the port; requests under way end.
+/// A running API server. Dropping it closes the listener and lets running requests finish.
 #[derive(Debug)]
 pub struct Api {
     address: SocketAddr,
@@ -93,8 +82,6 @@ pub struct MemberServices {
     pub proxies: Option<Arc<dyn ProxyBackend>>,
 }
 
-// === impl ApiOptions ===
-
 impl ApiOptions {
     /// Plain HTTP at `listen`, no changes without a token.
     #[must_use]
@@ -114,21 +101,13 @@ impl ApiOptions {
     }
 }
 
-// === impl Api ===
-
 impl Api {
-    /// Opens the port and answers at once. Call it within a runtime.
-    ///
-    /// # Errors
-    /// When the port cannot be opened.
+    /// Starts listening and serving. Needs a Tokio runtime.
     pub fn start(options: ApiOptions, backend: Arc<dyn Backend>, metrics: Arc<Metrics>) -> Result<Self, ApiError> {
         Self::start_for_member(options, backend, metrics, MemberServices::default())
     }
 
-    /// The same with named tokens, a journal and proxies.
-    ///
-    /// # Errors
-    /// When the port cannot be opened.
+    /// Like `start`, with named tokens, a journal and proxies.
     pub fn start_for_member(
         options: ApiOptions,
         backend: Arc<dyn Backend>,
@@ -139,13 +118,13 @@ impl Api {
         let failed = |source| ApiError::Listen { address: options.listen, source };
         let listener = listen(options.listen).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        let guard =
-            Guard::new(options.token_file.clone(), options.token_needs_tls).with_role_tokens(named_tokens_file, proxy_token_file);
+        let auth = Authenticator::new(options.token_file.clone(), options.token_needs_tls)
+            .with_role_tokens(named_tokens_file, proxy_token_file);
         let port = metrics.port.clone();
         let (stop, stopped) = watch::channel(false);
         let proxies = proxies.map(|backend| ProxyHandler::new(backend, stopped.clone()));
         let handler =
-            Arc::new(Handler { backend, diagnostics, proxies, metrics, guard, request_timeout: options.request_timeout });
+            Arc::new(Handler { backend, diagnostics, proxies, metrics, auth, request_timeout: options.request_timeout });
         tracing::info!(%address, tls = options.tls.is_some(), "API listens");
         let task = tokio::spawn(accept(listener, options, handler, port, stopped));
         Ok(Self { address, stop, task })
@@ -157,7 +136,7 @@ impl Api {
         self.address
     }
 
-    /// Accepts no more, lets requests under way end within 3 s.
+    /// Closes the listener, and gives running requests 3 s to finish.
     pub async fn shutdown(self) {
         self.stop.send_replace(true);
         if timeout(STOP_TIMEOUT + Duration::from_secs(1), self.task).await.is_err() {
@@ -182,9 +161,9 @@ async fn accept(
 ) {
     let graceful = GracefulShutdown::new();
     let (all, each) = (options.max_connections.max(1), options.max_each.max(1));
-    let doors = Limiter::new(Limits { all, each, yields: Yields::Oldest });
+    let limiter = Limiter::new(Limits { all, each, yields: Eviction::Oldest });
     let options = Arc::new(options);
-    let mut crowd = OverloadLog::default();
+    let mut overload = OverloadLog::default();
     loop {
         let accepted = tokio::select! {
             // An error means that `Api` was dropped: the same as a stop.
@@ -199,15 +178,15 @@ async fn accept(
                 continue;
             }
         };
-        let Some(place) = doors.enter(from) else {
+        let Some(slot) = limiter.acquire(from) else {
             port.refused.inc();
-            crowd.tell(from);
+            overload.warn(from);
             continue;
         };
-        let crowded = place.crowded;
+        let has_evicted = slot.crowded;
         let connection = Connection {
             from,
-            place,
+            slot,
             handler: Arc::clone(&handler),
             options: Arc::clone(&options),
             watcher: graceful.watcher(),
@@ -219,10 +198,10 @@ async fn accept(
             connection.serve(stream).await;
             open.dec();
         });
-        if crowded {
+        if has_evicted {
             port.sent_away.inc();
-            crowd.tell(from);
-            // Whoever was accepted before may have asked something, and is heard before more come in.
+            overload.warn(from);
+            // Lets accepted connections read their requests before newer ones can evict them.
             yield_now().await;
         }
     }
@@ -232,19 +211,17 @@ async fn accept(
     }
 }
 
-/// Says now and then that the port is full, and who came last.
+/// A rate-limited warning that the connection limit is reached, with the latest client's address.
 #[derive(Default)]
 struct OverloadLog {
-    told: Option<Instant>,
+    logged_at: Option<Instant>,
 }
 
-// === impl OverloadLog ===
-
 impl OverloadLog {
-    fn tell(&mut self, from: IpAddr) {
+    fn warn(&mut self, from: IpAddr) {
         let now = Instant::now();
-        if self.told.is_none_or(|told| now.duration_since(told) >= TELL) {
-            self.told = Some(now);
+        if self.logged_at.is_none_or(|at| now.duration_since(at) >= LOG_INTERVAL) {
+            self.logged_at = Some(now);
             tracing::warn!(%from, "Too many connections to the API port: idle ones are closed for new ones; look for a client there that leaves them open");
         }
     }

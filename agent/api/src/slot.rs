@@ -25,7 +25,7 @@ impl MovableSlot {
     /// Exchanges the first slot for an active one of `limiter`. Returns false if that is full.
     pub(crate) fn move_to(&self, limiter: &Arc<Limiter>) -> bool {
         if !self.moved.load(Ordering::Relaxed) {
-            let Some(slot) = limiter.enter(self.from).filter(Slot::keep) else { return false };
+            let Some(slot) = limiter.acquire(self.from).filter(Slot::try_set_active) else { return false };
             self.slot.send_replace(Arc::new(slot));
             self.moved.store(true, Ordering::Relaxed);
         }
@@ -38,7 +38,7 @@ impl MovableSlot {
         loop {
             let slot = self.current();
             tokio::select! {
-                () = slot.sent_away() => return,
+                () = slot.evicted() => return,
                 _ = moves.changed() => {}
             }
         }

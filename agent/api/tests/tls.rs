@@ -13,9 +13,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use certificates::{Authority, Identity, Port};
-use fake::Fake;
-use http::{ask, ask_over, get};
+use certificates::{ApiCerts, Authority, Identity};
+use fake::FakeAgent;
+use http::{get, send, send_over};
 use regent_api::{Api, ApiOptions, Metrics};
 use regent_testkit::assert_in_time;
 use rustls::ClientConfig;
@@ -24,50 +24,50 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-const VALID: i32 = 2100;
+const EXPIRY_YEAR: i32 = 2100;
 const BEARER: (&str, &str) = ("authorization", "Bearer 0123456789abcdef0123");
 
-/// An API with certificates of `ours` and a token.
-struct World {
-    ours: Authority,
-    port: Arc<Port>,
-    newcomer: Identity,
-    fake: Fake,
+/// An API with a token and with certificates signed by `ca`.
+struct Fixture {
+    ca: Authority,
+    certs: Arc<ApiCerts>,
+    joiner: Identity,
+    fake: FakeAgent,
     api: Api,
     _token: tempfile::NamedTempFile,
 }
 
-impl World {
-    fn new(limit: Duration) -> Self {
-        let ours = Authority::new();
-        let newcomer = ours.identity("newcomer", VALID);
-        let port = Port::new(ours.server(&ours.identity("localhost", VALID)), Some(&newcomer));
+impl Fixture {
+    fn new(timeout: Duration) -> Self {
+        let ca = Authority::new();
+        let joiner = ca.identity("newcomer", EXPIRY_YEAR);
+        let certs = ApiCerts::new(ca.server(&ca.identity("localhost", EXPIRY_YEAR)), Some(&joiner));
         let token = tempfile::NamedTempFile::new().expect("file");
         std::fs::write(token.path(), "0123456789abcdef0123\n").expect("written");
         let options = ApiOptions {
-            tls: Some(port.clone()),
+            tls: Some(certs.clone()),
             token_file: Some(token.path().to_owned()),
-            first_byte_timeout: limit,
-            header_timeout: limit,
-            handshake_timeout: limit,
+            first_byte_timeout: timeout,
+            header_timeout: timeout,
+            handshake_timeout: timeout,
             max_connections: 2,
             ..ApiOptions::new("127.0.0.1:0".parse().expect("address"))
         };
-        let fake = Fake::new();
+        let fake = FakeAgent::new();
         let registry = Metrics::registry("shop", "db-1").expect("labels");
         let metrics = Arc::new(Metrics::register(&registry).expect("figures"));
         let api = Api::start(options, Arc::new(fake.clone()), metrics).expect("the API starts");
-        Self { ours, port, newcomer, fake, api, _token: token }
+        Self { ca, certs, joiner, fake, api, _token: token }
     }
 
     fn address(&self) -> SocketAddr {
         self.api.address()
     }
 
-    /// The status, or why there is no answer: TLS 1.3 tells a client of a refused certificate after its handshake.
+    /// Returns the HTTP status or the connection error. TLS 1.3 reports a rejected certificate only after the handshake.
     async fn post(&self, identity: Option<&Identity>, headers: &[(&str, &str)]) -> Result<u16, String> {
-        let stream = connect(self.address(), &self.ours, identity).await?;
-        match ask_over(stream, "POST", "/pause", headers, "").await.status {
+        let stream = connect(self.address(), &self.ca, identity).await?;
+        match send_over(stream, "POST", "/pause", headers, "").await.status {
             0 => Err("closed without an answer".to_owned()),
             status => Ok(status),
         }
@@ -92,80 +92,80 @@ async fn connect(
 }
 
 #[tokio::test]
-async fn a_certificate_of_the_authority_allows_changes_and_no_other_does() {
-    let world = World::new(Duration::from_secs(20));
-    assert_eq!(world.post(Some(&world.ours.identity("operator", VALID)), &[]).await, Ok(200));
-    assert!(world.fake.with(|world| world.cluster.paused));
-    let actions = world.fake.with(|world| world.actions.len());
+async fn only_privileged_certificates_of_the_cluster_ca_allow_changes() {
+    let env = Fixture::new(Duration::from_secs(20));
+    assert_eq!(env.post(Some(&env.ca.identity("operator", EXPIRY_YEAR)), &[]).await, Ok(200));
+    assert!(env.fake.with(|env| env.cluster.paused));
+    let actions = env.fake.with(|env| env.actions.len());
 
-    assert_eq!(world.post(None, &[]).await, Ok(401), "no certificate");
-    assert_eq!(world.post(Some(&world.newcomer), &[]).await, Ok(401), "a certificate that gives no right");
-    let foreign = Authority::new().identity("operator", VALID);
-    assert!(world.post(Some(&foreign), &[]).await.is_err(), "signed by another authority");
-    assert!(world.post(Some(&foreign), &[BEARER]).await.is_err(), "a token does not make it trusted");
-    let expired = world.ours.identity("operator", 2021);
-    assert!(world.post(Some(&expired), &[]).await.is_err(), "expired");
-    assert_eq!(world.fake.with(|world| world.actions.len()), actions, "nothing was asked of the agent");
+    assert_eq!(env.post(None, &[]).await, Ok(401), "no certificate");
+    assert_eq!(env.post(Some(&env.joiner), &[]).await, Ok(401), "a certificate that gives no right");
+    let foreign = Authority::new().identity("operator", EXPIRY_YEAR);
+    assert!(env.post(Some(&foreign), &[]).await.is_err(), "signed by another authority");
+    assert!(env.post(Some(&foreign), &[BEARER]).await.is_err(), "a token does not make it trusted");
+    let expired = env.ca.identity("operator", 2021);
+    assert!(env.post(Some(&expired), &[]).await.is_err(), "expired");
+    assert_eq!(env.fake.with(|env| env.actions.len()), actions, "nothing was asked of the agent");
 
-    assert_eq!(world.post(None, &[BEARER]).await, Ok(200), "the token");
-    assert_eq!(world.post(Some(&world.newcomer), &[BEARER]).await, Ok(200), "the token beside a powerless certificate");
+    assert_eq!(env.post(None, &[BEARER]).await, Ok(200), "the token");
+    assert_eq!(env.post(Some(&env.joiner), &[BEARER]).await, Ok(200), "the token beside a powerless certificate");
 }
 
 #[tokio::test]
-async fn a_client_that_trusts_another_authority_goes_away() {
-    let world = World::new(Duration::from_secs(20));
-    let error = connect(world.address(), &Authority::new(), None).await.expect_err("a foreign certificate");
+async fn client_that_trusts_another_ca_fails_the_handshake() {
+    let env = Fixture::new(Duration::from_secs(20));
+    let error = connect(env.address(), &Authority::new(), None).await.expect_err("a foreign certificate");
     assert!(error.contains("certificate"), "{error}");
 }
 
 #[tokio::test]
-async fn plain_http_on_the_same_port_reads_and_needs_the_token_to_change() {
-    let world = World::new(Duration::from_secs(20));
-    assert_eq!(get(world.address(), "/primary").await.status, 200);
-    assert_eq!(get(world.address(), "/cluster").await.status, 200);
-    assert_eq!(ask(world.address(), "POST", "/pause", &[], "").await.status, 401);
-    assert!(world.fake.with(|world| world.actions.is_empty()));
-    assert_eq!(ask(world.address(), "POST", "/pause", &[BEARER], "").await.status, 200, "from this very machine");
-    let stream = connect(world.address(), &world.ours, None).await.expect("TLS");
-    assert_eq!(ask_over(stream, "GET", "/primary", &[], "").await.status, 200);
+async fn plain_http_allows_reads_and_needs_a_token_for_changes() {
+    let env = Fixture::new(Duration::from_secs(20));
+    assert_eq!(get(env.address(), "/primary").await.status, 200);
+    assert_eq!(get(env.address(), "/cluster").await.status, 200);
+    assert_eq!(send(env.address(), "POST", "/pause", &[], "").await.status, 401);
+    assert!(env.fake.with(|env| env.actions.is_empty()));
+    assert_eq!(send(env.address(), "POST", "/pause", &[BEARER], "").await.status, 200, "from this very machine");
+    let stream = connect(env.address(), &env.ca, None).await.expect("TLS");
+    assert_eq!(send_over(stream, "GET", "/primary", &[], "").await.status, 200);
 }
 
 #[tokio::test]
-async fn clients_that_say_nothing_or_stop_in_the_handshake_give_their_place_back() {
-    let world = World::new(Duration::from_millis(300));
-    // Both places are taken, one by silence, one by half a handshake.
-    let mut silent = TcpStream::connect(world.address()).await.expect("connect");
-    let mut half = TcpStream::connect(world.address()).await.expect("connect");
-    half.write_all(&[0x16, 0x03, 0x01]).await.expect("sent");
-    let begun = Instant::now();
-    assert_eq!(get(world.address(), "/primary").await.status, 200, "served when a place was given back");
-    for stream in [&mut silent, &mut half] {
+async fn idle_and_stalled_handshakes_release_their_slots() {
+    let env = Fixture::new(Duration::from_millis(300));
+    // An idle client and an incomplete handshake occupy both slots.
+    let mut idle = TcpStream::connect(env.address()).await.expect("connect");
+    let mut stalled = TcpStream::connect(env.address()).await.expect("connect");
+    stalled.write_all(&[0x16, 0x03, 0x01]).await.expect("sent");
+    let started = Instant::now();
+    assert_eq!(get(env.address(), "/primary").await.status, 200, "served when a place was given back");
+    for stream in [&mut idle, &mut stalled] {
         let mut rest = Vec::new();
         let ended = tokio::time::timeout(Duration::from_secs(20), stream.read_to_end(&mut rest)).await;
         assert_in_time!(ended.is_ok(), "dropped");
     }
-    println!("dropped after {:?}", begun.elapsed());
+    println!("dropped after {:?}", started.elapsed());
 }
 
 #[tokio::test]
-async fn renewed_certificates_count_for_the_next_connection() {
-    let world = World::new(Duration::from_secs(20));
+async fn renewed_certificates_apply_to_the_next_connection() {
+    let env = Fixture::new(Duration::from_secs(20));
     let renewed = Authority::new();
-    let operator = renewed.identity("operator", VALID);
-    assert!(connect(world.address(), &renewed, Some(&operator)).await.is_err(), "not yet");
-    world.port.renew(renewed.server(&renewed.identity("localhost", VALID)));
-    let stream = connect(world.address(), &renewed, Some(&operator)).await.expect("trusted now");
-    assert_eq!(ask_over(stream, "POST", "/pause", &[], "").await.status, 200);
+    let operator = renewed.identity("operator", EXPIRY_YEAR);
+    assert!(connect(env.address(), &renewed, Some(&operator)).await.is_err(), "not yet");
+    env.certs.renew(renewed.server(&renewed.identity("localhost", EXPIRY_YEAR)));
+    let stream = connect(env.address(), &renewed, Some(&operator)).await.expect("trusted now");
+    assert_eq!(send_over(stream, "POST", "/pause", &[], "").await.status, 200);
 }
 
 #[tokio::test]
-async fn a_stop_does_not_wait_for_a_client_that_says_nothing() {
-    let world = World::new(Duration::from_secs(600));
-    let mut silent = TcpStream::connect(world.address()).await.expect("connect");
-    // It has been accepted when a later one is answered.
-    assert_eq!(get(world.address(), "/primary").await.status, 200);
-    world.api.shutdown().await;
+async fn shutdown_does_not_wait_for_an_idle_client() {
+    let env = Fixture::new(Duration::from_secs(600));
+    let mut idle = TcpStream::connect(env.address()).await.expect("connect");
+    // A reply on a later connection proves that the idle one was accepted.
+    assert_eq!(get(env.address(), "/primary").await.status, 200);
+    env.api.shutdown().await;
     let mut rest = Vec::new();
-    let ended = tokio::time::timeout(Duration::from_secs(20), silent.read_to_end(&mut rest)).await;
+    let ended = tokio::time::timeout(Duration::from_secs(20), idle.read_to_end(&mut rest)).await;
     assert_in_time!(ended.is_ok(), "dropped at the stop");
 }

@@ -10,85 +10,63 @@ use serde::de::DeserializeOwned;
 
 use crate::error::Error;
 
-const LIMIT: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The agent beside.
 #[derive(Clone, Debug)]
 pub struct Agent {
     client: reqwest::Client,
     url: String,
 }
 
-// === impl Agent ===
-
 impl Agent {
-    /// Where it listens, as its settings say.
-    ///
-    /// # Errors
-    ///
-    /// There is no client to be had.
+    /// For the local agent, at its configured listen address.
     pub fn new(host: IpAddr, port: u16) -> Result<Self, Error> {
         let host = match host {
             IpAddr::V4(host) if host.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
             IpAddr::V6(host) if host.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
             host => host,
         };
-        // Plain HTTP to this very machine: nobody's certificates are trusted.
-        let nobody = crate::store::trust(rustls::RootCertStore::empty())?;
-        let client = reqwest::Client::builder().no_proxy().timeout(LIMIT).tls_backend_preconfigured(nobody).build();
+        // Plain HTTP to localhost, so no CA is trusted.
+        let no_roots = crate::repository::tls_config(rustls::RootCertStore::empty())?;
+        let client = reqwest::Client::builder().no_proxy().timeout(TIMEOUT).tls_backend_preconfigured(no_roots).build();
         let client = client.map_err(|error| Error::Invalid(format!("cannot create an HTTP client: {error}")))?;
         Ok(Self { client, url: format!("http://{}", SocketAddr::new(host, port)) })
     }
 
-    /// Another member's, by the address that the cluster knows of its API.
-    ///
-    /// # Errors
-    ///
-    /// There is no client to be had.
+    /// For another member's agent, at its advertised API address.
     pub fn at(address: &str) -> Result<Self, Error> {
         Ok(Self { url: format!("http://{address}"), ..Self::new(Ipv4Addr::LOCALHOST.into(), 0)? })
     }
 
-    /// The cluster as it is now.
-    ///
-    /// # Errors
-    ///
-    /// The agent does not answer.
     pub async fn cluster(&self) -> Result<ClusterView, Error> {
         self.get("/cluster").await
     }
 
-    /// The cluster's settings in force.
-    ///
-    /// # Errors
-    ///
-    /// The agent does not answer.
+    /// The effective cluster settings.
     pub async fn settings(&self) -> Result<Settings, Error> {
         self.get("/config").await
     }
 
-    /// How the backups are, as the archive process beside that agent knows it.
+    /// The backup status from that member's archiver.
     ///
     /// # Errors
     ///
-    /// The agent does not answer, or there is no such process.
+    /// The agent is unreachable, or no archiver runs.
     pub async fn backups(&self) -> Result<BackupStatus, Error> {
         self.get("/backups").await
     }
 
     /// The certificates of the members' servers.
-    ///
-    /// # Errors
-    ///
-    /// The agent does not answer.
     pub async fn site(&self) -> Result<SiteView, Error> {
         self.get("/site").await
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
-        let away = |error: String| Error::Away { store: self.url.clone(), why: format!("the agent does not answer: {error}") };
-        let answer = self.client.get(format!("{}{path}", self.url)).send().await.map_err(|error| away(error.to_string()))?;
-        let body = answer.bytes().await.map_err(|error| away(error.to_string()))?;
-        serde_json::from_slice(&body).map_err(|error| away(error.to_string()))
+        let unreachable =
+            |error: String| Error::Away { store: self.url.clone(), why: format!("the agent does not answer: {error}") };
+        let reply =
+            self.client.get(format!("{}{path}", self.url)).send().await.map_err(|error| unreachable(error.to_string()))?;
+        let body = reply.bytes().await.map_err(|error| unreachable(error.to_string()))?;
+        serde_json::from_slice(&body).map_err(|error| unreachable(error.to_string()))
     }
 }

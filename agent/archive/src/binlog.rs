@@ -2,10 +2,10 @@
 //!
 //! ```text
 //!   magic | format | previous GTIDs │ GTID 7 | BEGIN | rows | COMMIT │ GTID 8 | CREATE TABLE │ rotate
-//!                                   └ a transaction ends where something begins that is not its own
+//!                                   └ a transaction ends at the first event that is not part of it
 //! ```
 //!
-//! An event: time (4 bytes), kind (1), server (4), size (4), position (4), flags (2), then what depends on its kind.
+//! An event: time (4 bytes), type (1), server ID (4), size (4), position (4), flags (2), then the body.
 
 mod directories;
 mod events;
@@ -20,15 +20,15 @@ use regent_core::EngineKind;
 use regent_core::position::Position;
 use regent_logformat::binlog::{HEADER, Header, MAGIC};
 
-use events::{ends, list, mariadb, number, previous, tagged, untagged};
+use events::{add_gtid_list, ends_txn, mariadb_gtid, previous_gtids, tagged_gtid, uint_at, untagged_gtid};
 pub(crate) use gtid::Gtid;
-use gtid::join;
+use gtid::merge;
 pub(crate) use statements::prepare_replay;
 
-/// Statements that end a transaction of MariaDB are short.
-const SHORT: usize = 1024;
+/// A longer query event cannot be the statement that ends a MariaDB transaction.
+const END_QUERY_MAX: usize = 1024;
 
-/// Kinds of events.
+/// Binlog event type codes.
 mod kind {
     pub(super) const QUERY: u8 = 2;
     pub(super) const STOP: u8 = 3;
@@ -39,9 +39,9 @@ mod kind {
     pub(super) const INCIDENT: u8 = 26;
     pub(super) const GTID: u8 = 33;
     pub(super) const ANONYMOUS: u8 = 34;
-    pub(super) const PREVIOUS: u8 = 35;
+    pub(super) const PREVIOUS_GTIDS: u8 = 35;
     pub(super) const XA_PREPARE: u8 = 38;
-    pub(super) const TAGGED: u8 = 42;
+    pub(super) const TAGGED_GTID: u8 = 42;
     pub(super) const MARIADB_CHECKPOINT: u8 = 161;
     pub(super) const MARIADB_GTID: u8 = 162;
     pub(super) const MARIADB_LIST: u8 = 163;
@@ -49,9 +49,8 @@ mod kind {
     pub(super) const MARIADB_QUERY_COMPRESSED: u8 = 165;
 }
 
-/// The beginning of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Begins {
+pub(crate) struct TxnStart {
     pub(crate) gtid: Gtid,
     /// The time that the event states. A session can set it; see [`crate::write_times`].
     pub(crate) at: Timestamp,
@@ -59,191 +58,193 @@ pub(crate) struct Begins {
     pub(crate) offset: u64,
 }
 
-/// Why a walk has ended.
+/// Why a scan stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
     /// There are no more bytes, or only the beginning of an event.
-    Bytes,
-    /// Before a transaction that is not wanted.
-    Unwanted,
+    EndOfInput,
+    /// The caller rejected the next transaction.
+    Rejected,
 }
 
-/// Goes through the files of a log, however they are cut into buffers.
+/// Scans binlog files incrementally. Buffer boundaries do not affect the result.
 #[derive(Clone, Debug)]
-pub(crate) struct Walk {
+pub(crate) struct Scanner {
     engine: EngineKind,
-    /// In the present file.
+    /// Offset in the current file.
     offset: u64,
-    /// Left of the event that is being passed.
-    rest: u64,
-    /// Bytes at the end of each event.
-    checksum: usize,
-    /// All whole transactions so far.
-    held: Position,
-    /// The newest of them that was passed.
-    last: Option<Begins>,
-    open: Option<Open>,
+    /// Unread bytes of the current event.
+    remaining: u64,
+    /// Checksum bytes at the end of each event.
+    checksum_len: usize,
+    /// All complete transactions so far.
+    position: Position,
+    /// The newest complete transaction that was scanned.
+    last: Option<TxnStart>,
+    open: Option<OpenTxn>,
 }
 
 #[derive(Clone, Debug)]
-struct Open {
-    begins: Begins,
+struct OpenTxn {
+    start: TxnStart,
 
-    /// One statement that commits by itself (MariaDB).
-    alone: bool,
-    /// Its last event is passed, or is being passed.
-    ends: bool,
+    /// A single autocommitted statement (MariaDB).
+    is_standalone: bool,
+    /// The scan has reached its last event.
+    has_ended: bool,
 }
 
-// === impl Walk ===
-
-impl Walk {
-    /// At the beginning of a file, by somebody who holds `held`.
-    pub(crate) fn new(engine: EngineKind, held: Position) -> Self {
-        Self { engine, offset: 0, rest: 0, checksum: 4, held, last: None, open: None }
+impl Scanner {
+    /// Starts at the beginning of a file, with `position` already applied.
+    pub(crate) fn new(engine: EngineKind, position: Position) -> Self {
+        Self { engine, offset: 0, remaining: 0, checksum_len: 4, position, last: None, open: None }
     }
 
-    /// Offset of the next byte in the present file.
+    /// Offset of the next byte in the current file.
     pub(crate) fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// All whole transactions so far, and what was held before.
-    pub(crate) fn held(&self) -> &Position {
-        &self.held
+    /// The initial position plus all complete transactions so far.
+    pub(crate) fn position(&self) -> &Position {
+        &self.position
     }
 
-    /// The newest whole transaction that was passed since this was asked last.
-    pub(crate) fn take_last(&mut self) -> Option<Begins> {
+    /// The newest complete transaction since the previous call.
+    pub(crate) fn take_last(&mut self) -> Option<TxnStart> {
         self.last.take()
     }
 
     /// The transaction that has begun and not ended, and its offset.
-    pub(crate) fn open(&self) -> Option<(&Gtid, u64)> {
-        self.open.as_ref().map(|open| (&open.begins.gtid, open.begins.offset))
+    pub(crate) fn open_txn(&self) -> Option<(&Gtid, u64)> {
+        self.open.as_ref().map(|open| (&open.start.gtid, open.start.offset))
     }
 
     pub(crate) fn is_between_transactions(&self) -> bool {
-        self.rest == 0 && self.open.is_none()
+        self.remaining == 0 && self.open.is_none()
     }
 
-    /// Goes on with the next file.
     pub(crate) fn next_file(&mut self) {
-        (self.offset, self.rest, self.open) = (0, 0, None);
+        (self.offset, self.remaining, self.open) = (0, 0, None);
     }
 
-    /// The server has written everything of the transaction that is passed, and nothing more of it will come.
-    pub(crate) fn settle(&mut self) {
-        // MariaDB tells of a transaction while it still writes it.
-        let whole = |open: &Open| open.ends || self.engine != EngineKind::Mariadb;
-        if self.rest == 0 && self.open.as_ref().is_some_and(whole) {
-            self.close();
+    /// Closes the open transaction. Call it when the server will write no more of that transaction.
+    pub(crate) fn finish_txn(&mut self) {
+        // MariaDB reports a transaction in its position while it is still writing it.
+        let is_complete = |open: &OpenTxn| open.has_ended || self.engine != EngineKind::Mariadb;
+        if self.remaining == 0 && self.open.as_ref().is_some_and(is_complete) {
+            self.close_txn();
         }
     }
 
-    fn close(&mut self) {
+    fn close_txn(&mut self) {
         if let Some(open) = self.open.take() {
-            open.begins.gtid.add_to(&mut self.held);
-            self.last = Some(open.begins);
+            open.start.gtid.add_to(&mut self.position);
+            self.last = Some(open.start);
         }
     }
 
-    /// Passes `bytes`, which follow what was passed. How many were passed: only whole transactions, and the beginning of a last one,
-    /// all of which `wanted` has agreed to.
-    pub(crate) fn pass(&mut self, bytes: &[u8], wanted: &mut dyn FnMut(&Begins) -> bool) -> Result<(usize, Stop), String> {
-        let mut passed = 0;
+    /// Scans the next `bytes` and returns how many were consumed. These hold only transactions that passed `accept`, the last of
+    /// which may be incomplete.
+    pub(crate) fn scan(&mut self, bytes: &[u8], accept: &mut dyn FnMut(&TxnStart) -> bool) -> Result<(usize, Stop), String> {
+        let mut consumed = 0;
         loop {
-            let left = &bytes[passed..];
-            if self.rest > 0 {
-                let some = usize::try_from(self.rest).unwrap_or(usize::MAX).min(left.len());
-                passed += some;
-                self.offset += some as u64;
-                self.rest -= some as u64;
-                if self.rest > 0 {
-                    return Ok((passed, Stop::Bytes));
+            let input = &bytes[consumed..];
+            if self.remaining > 0 {
+                let count = usize::try_from(self.remaining).unwrap_or(usize::MAX).min(input.len());
+                consumed += count;
+                self.offset += count as u64;
+                self.remaining -= count as u64;
+                if self.remaining > 0 {
+                    return Ok((consumed, Stop::EndOfInput));
                 }
                 continue;
             }
             if self.offset == 0 {
-                if left.len() < MAGIC.len() {
-                    return Ok((passed, Stop::Bytes));
+                if input.len() < MAGIC.len() {
+                    return Ok((consumed, Stop::EndOfInput));
                 }
-                if left[..4] != *MAGIC {
+                if input[..4] != *MAGIC {
                     return Err(
                         "it is not a binary log, or it is encrypted: Regent archives only unencrypted binary logs".to_owned()
                     );
                 }
-                self.rest = 4;
+                self.remaining = 4;
                 continue;
             }
-            let Some(Header { kind, length: size, .. }) = left.first_chunk().map(Header::parse) else {
-                return Ok((passed, Stop::Bytes));
+            let Some(Header { kind, length: size, .. }) = input.first_chunk().map(Header::parse) else {
+                return Ok((consumed, Stop::EndOfInput));
             };
             let length = usize::try_from(size).unwrap_or(usize::MAX);
             if length < HEADER {
                 return Err(format!("it is damaged at offset {}", self.offset));
             }
-            if self.is_read(kind, length) && left.len() < length {
-                return Ok((passed, Stop::Bytes));
+            if self.is_decoded(kind, length) && input.len() < length {
+                return Ok((consumed, Stop::EndOfInput));
             }
-            let begins = self.see(kind, &left[..length.min(left.len())])?;
-            if let Some((begins, alone)) = begins {
-                if !wanted(&begins) {
-                    return Ok((passed, Stop::Unwanted));
+            let start = self.on_event(kind, &input[..length.min(input.len())])?;
+            if let Some((start, is_standalone)) = start {
+                if !accept(&start) {
+                    return Ok((consumed, Stop::Rejected));
                 }
-                self.open = Some(Open { begins, alone, ends: false });
+                self.open = Some(OpenTxn { start, is_standalone, has_ended: false });
             }
-            self.rest = size;
+            self.remaining = size;
         }
     }
 
-    /// Whether the event must be there as a whole.
-    fn is_read(&self, kind: u8, size: usize) -> bool {
-        let short_query = self.engine == EngineKind::Mariadb && kind == kind::QUERY && size <= SHORT;
-        let read = [kind::FORMAT, kind::GTID, kind::PREVIOUS, kind::TAGGED, kind::MARIADB_GTID, kind::MARIADB_LIST];
-        short_query || read.contains(&kind)
+    /// Whether the event is decoded, and must therefore be in the buffer completely.
+    fn is_decoded(&self, kind: u8, size: usize) -> bool {
+        let short_query = self.engine == EngineKind::Mariadb && kind == kind::QUERY && size <= END_QUERY_MAX;
+        let decoded = [kind::FORMAT, kind::GTID, kind::PREVIOUS_GTIDS, kind::TAGGED_GTID, kind::MARIADB_GTID, kind::MARIADB_LIST];
+        short_query || decoded.contains(&kind)
     }
 
-    /// What an event means; the beginning of a transaction, and whether that is one statement, is returned.
-    fn see(&mut self, kind: u8, event: &[u8]) -> Result<Option<(Begins, bool)>, String> {
+    /// Processes an event. If it starts a transaction, returns the start and whether the transaction is a single statement.
+    fn on_event(&mut self, kind: u8, event: &[u8]) -> Result<Option<(TxnStart, bool)>, String> {
         let offset = self.offset;
         let damaged = || format!("an event at offset {offset} is damaged");
         match kind {
-            kind::GTID | kind::TAGGED => {
-                self.close();
-                let (gtid, micros) = if kind == kind::GTID { untagged(event) } else { tagged(event) }.ok_or_else(damaged)?;
+            kind::GTID | kind::TAGGED_GTID => {
+                self.close_txn();
+                let (gtid, micros) =
+                    if kind == kind::GTID { untagged_gtid(event) } else { tagged_gtid(event) }.ok_or_else(damaged)?;
                 let at = i64::try_from(micros).ok().and_then(|micros| Timestamp::from_microsecond(micros).ok());
-                return Ok(Some((Begins { gtid, at: at.ok_or_else(damaged)?, offset }, false)));
+                return Ok(Some((TxnStart { gtid, at: at.ok_or_else(damaged)?, offset }, false)));
             }
             kind::MARIADB_GTID => {
-                self.close();
-                let (gtid, flags) = mariadb(event).ok_or_else(damaged)?;
-                let at = Timestamp::from_second(number(event, 0, 4).unwrap_or(0).cast_signed()).map_err(|_| damaged())?;
-                return Ok(Some((Begins { gtid, at, offset }, flags & 1 == 1)));
+                self.close_txn();
+                let (gtid, flags) = mariadb_gtid(event).ok_or_else(damaged)?;
+                let at = Timestamp::from_second(uint_at(event, 0, 4).unwrap_or(0).cast_signed()).map_err(|_| damaged())?;
+                return Ok(Some((TxnStart { gtid, at, offset }, flags & 1 == 1)));
             }
-            kind::PREVIOUS => self.held = join(&self.held, &Position::Mysql(previous(event).ok_or_else(damaged)?)),
+            kind::PREVIOUS_GTIDS => {
+                self.position = merge(&self.position, &Position::Mysql(previous_gtids(event).ok_or_else(damaged)?))
+            }
             kind::MARIADB_LIST => {
-                self.close();
-                list(event, &mut self.held).ok_or_else(damaged)?;
+                self.close_txn();
+                add_gtid_list(event, &mut self.position).ok_or_else(damaged)?;
             }
             kind::FORMAT => {
-                self.close();
-                self.checksum = if event[event.len() - 5] == 1 { 4 } else { 0 };
+                self.close_txn();
+                self.checksum_len = if event[event.len() - 5] == 1 { 4 } else { 0 };
             }
-            kind::STOP | kind::ROTATE | kind::INCIDENT | kind::MARIADB_CHECKPOINT => self.close(),
+            kind::STOP | kind::ROTATE | kind::INCIDENT | kind::MARIADB_CHECKPOINT => self.close_txn(),
             kind::ANONYMOUS => return Err("it has transactions without GTIDs".to_owned()),
             kind::MARIADB_ENCRYPTION => {
                 return Err("it is encrypted: Regent archives only unencrypted binary logs".to_owned());
             }
             _ => {
-                let ends = match kind {
+                let is_last = match kind {
                     kind::XID | kind::XA_PREPARE => true,
-                    kind::QUERY => self.open.as_ref().is_some_and(|open| open.alone) || ends(event, self.checksum),
-                    kind::LOAD | kind::MARIADB_QUERY_COMPRESSED => self.open.as_ref().is_some_and(|open| open.alone),
+                    kind::QUERY => {
+                        self.open.as_ref().is_some_and(|open| open.is_standalone) || ends_txn(event, self.checksum_len)
+                    }
+                    kind::LOAD | kind::MARIADB_QUERY_COMPRESSED => self.open.as_ref().is_some_and(|open| open.is_standalone),
                     _ => false,
                 };
                 if let Some(open) = &mut self.open {
-                    open.ends |= ends;
+                    open.has_ended |= is_last;
                 }
             }
         }

@@ -1,16 +1,16 @@
 //! The catalog of a backup repository, and the points in time that it can restore. Pure.
 //!
 //! ```text
-//!   base A ├──────────────────────────────────┤ a span: the log goes on from the base without a hole
+//!   base A ├──────────────────────────────────┤ a span: the archive continues from the base backup without a gap
 //!                            base B ├─────────┤
-//!   pieces  ▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪    gap     ▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪   of no use before the next base
+//!   pieces  ▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪    gap     ▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪   unusable before the next base backup
 //!                                                          base C ├────────┤
 //! ```
 
 mod clocks;
 mod damaged;
-mod named;
 mod sparse;
+mod target_txn;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -21,170 +21,169 @@ use regent_core::Reason;
 use regent_core::position::Position;
 use serde::Serialize;
 
+pub use crate::compat::catalogue::*;
 use crate::damage::Damage;
-use crate::layout::{BaseId, Began, Manifest, Piece, Reign, Verified};
-use crate::lineage::{has, is_on};
+use crate::layout::{BaseId, EpochId, EpochStart, Manifest, Piece, Verified};
+use crate::lineage::{has_reached, is_on_lineage};
 use crate::summary::Omitted;
-pub use clocks::Twice;
-use named::Named;
+pub use clocks::AmbiguousTime;
 pub(crate) use sparse::PieceId;
+use target_txn::TargetTxn;
 
-/// One complete copy.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Base {
-    /// Its name.
+pub struct BaseBackup {
     pub id: BaseId,
-    /// What it is.
     pub manifest: Manifest,
-    /// Whether it was tried out after it had been stored.
+    /// Set if the backup was verified after its upload.
     pub verified: Option<Verified>,
 }
 
-/// What is in the store for one founding.
+/// The base backups and archived WAL or binlog pieces of one backup history.
 #[derive(Clone, Debug, Default)]
 pub struct Catalogue {
-    bases: Vec<Base>,
-    line: Vec<Piece>,
-    began: BTreeMap<Reign, Began>,
+    bases: Vec<BaseBackup>,
+    /// The pieces that survived every failover, oldest first.
+    lineage: Vec<Piece>,
+    epochs: BTreeMap<EpochId, EpochStart>,
     /// What an epoch has beyond this was discarded by a failover.
-    cuts: BTreeMap<Reign, Position>,
-    /// The places of the pieces that do not continue the one before them.
+    epoch_ends: BTreeMap<EpochId, Position>,
+    /// Indexes of the pieces that do not continue their predecessor.
     breaks: Vec<usize>,
-    /// Only within an [`crate::Outline`]: what is omitted before a place, and each piece's place in the full line.
+    /// Only within an [`crate::Outline`]: the pieces omitted before an index, and each piece's index in the full lineage.
     omitted: BTreeMap<usize, Omitted>,
-    full_places: Vec<usize>,
+    full_indexes: Vec<usize>,
     pub(crate) damage: Vec<Damage>,
     /// The base backups that no restore can start from, and why.
     pub(crate) unusable: BTreeMap<BaseId, String>,
-    /// The places of the pieces whose header is known, but whose bytes are damaged.
+    /// Indexes of the pieces whose header is known, but whose bytes are damaged.
     unreadable: BTreeSet<usize>,
 }
 
-/// Where somebody wants to be.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wish {
-    /// Everything that the store has.
+pub enum RecoveryTarget {
+    /// The end of the archive.
     Latest,
-    /// Exactly what was committed up to this instant, by the primary's clock.
+    /// Exactly what was committed up to this time, by the primary's clock.
     At(Timestamp),
-    /// Everything before this transaction: a GTID; PostgreSQL: a transaction's id or an LSN.
+    /// Everything before this transaction: a GTID, or on PostgreSQL a transaction ID or an LSN.
     Before(String),
 }
 
-/// How a wish is fulfilled.
+/// The base backup and the pieces that a restore needs to reach a recovery target.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Plan {
-    /// Begin with this copy.
+    /// The base backup to start from.
     pub base: BaseId,
-    /// What that holds.
+    /// The position of the base backup.
     pub position: Position,
-    /// These follow, oldest first. The first ones may hold older bytes, for log files are brought back whole.
+    /// The pieces to replay, oldest first. The first ones may predate the backup, because log files are restored whole.
     pub pieces: Vec<Piece>,
-    /// Where each epoch ended that did not end by itself: what it has beyond this never counted.
-    pub cuts: BTreeMap<Reign, Position>,
-    /// What was asked for.
-    pub wish: Wish,
-    /// At least this is there afterwards. What exactly must be there is known when the log has been read: [`crate::Log::reaches`].
+    /// The end position of each superseded epoch. A failover discarded anything beyond it.
+    pub cuts: BTreeMap<EpochId, Position>,
+    /// The recovery target.
+    pub wish: RecoveryTarget,
+    /// The minimum position after the restore. The exact one is known once the pieces are read: [`crate::Log::reaches`].
     pub reaches: Position,
 }
 
-/// A wish that cannot be fulfilled, and what comes nearest.
+/// Why a recovery target cannot be restored, with the nearest restorable times.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{why}{}", Nearest(.before, .after))]
+#[error("{why}{}", NearestTimes(.before, .after))]
 pub struct Refusal {
-    /// Why.
     pub why: String,
-    /// The last possible instant before.
+    /// The last restorable time before the target.
     pub before: Option<Timestamp>,
-    /// The first possible one after.
+    /// The first restorable time after the target.
     pub after: Option<Timestamp>,
 }
 
-/// Every instant in between can be had.
+/// An inclusive range of restorable times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Span {
-    /// The first.
     pub from: Timestamp,
-    /// The last.
     pub to: Timestamp,
 }
 
-/// How a piece stands to the one before it.
-enum Join<'a> {
-    /// It goes on.
-    Goes,
-    /// The log begins here, for whoever holds this.
-    Anew(&'a Position),
-    /// Something is missing, and nobody knows what.
-    Hole,
+/// How a piece relates to its predecessor.
+enum Continuity<'a> {
+    Continues,
+    /// The archive starts or restarts here. Replay requires this position.
+    Restarts(&'a Position),
+    /// An unknown part of the archive is missing.
+    Gap,
 }
 
-/// What the log makes of one base.
-struct Reach {
-    /// The first piece with something new.
+/// How far the archive can roll one base backup forward.
+struct Coverage {
+    /// Index of the first piece with transactions that the backup lacks.
     first: usize,
-    /// Behind the last that follows without a hole.
+    /// Exclusive end of the pieces that follow without a gap.
     end: usize,
     span: Span,
-    /// The base was made of what never counted: the log goes on without some of it.
-    strays: bool,
+    /// The backup has transactions that a failover discarded.
+    diverged: bool,
 }
 
-struct Nearest<'a>(&'a Option<Timestamp>, &'a Option<Timestamp>);
-
-// === impl Catalogue ===
+struct NearestTimes<'a>(&'a Option<Timestamp>, &'a Option<Timestamp>);
 
 impl Catalogue {
-    /// Puts together what was found: all pieces by their epoch, oldest first, and where the epochs began.
+    /// Builds the catalog from each epoch's pieces, oldest first, and the epoch start records.
     #[must_use]
-    pub fn new(mut bases: Vec<Base>, mut pieces: BTreeMap<Reign, Vec<Piece>>, began: BTreeMap<Reign, Began>) -> Self {
+    pub fn new(
+        mut bases: Vec<BaseBackup>,
+        mut pieces: BTreeMap<EpochId, Vec<Piece>>,
+        epochs: BTreeMap<EpochId, EpochStart>,
+    ) -> Self {
         bases.sort_by(|a, b| (a.manifest.at, &a.id).cmp(&(b.manifest.at, &b.id)));
-        let (mut line, mut cuts) = (Vec::new(), BTreeMap::new());
-        // From the newest backwards: each epoch says after which piece of an older one it goes on.
-        let (mut next, mut last, mut cut) = (pieces.keys().next_back().copied(), None, None::<Position>);
-        while let Some(reign) = next {
-            let of_reign = pieces.remove(&reign).unwrap_or_default();
-            let counts = |piece: &Piece| last.is_none_or(|last| piece.number <= last);
-            line.extend(of_reign.into_iter().filter(counts).rev());
-            cuts.extend(cut.clone().map(|cut| (reign, cut)));
-            let own = began.get(&reign);
-            let follows = own.and_then(|own| own.follows).filter(|(older, _)| *older < reign);
-            cut = own.map(|own| own.position.clone()).or(cut);
-            next = follows.map_or_else(|| pieces.range(..reign).next_back().map(|(older, _)| *older), |(older, _)| Some(older));
+        let (mut lineage, mut epoch_ends) = (Vec::new(), BTreeMap::new());
+        // Goes backwards from the newest epoch: each start record names the older piece that it continues.
+        let (mut next, mut last, mut end) = (pieces.keys().next_back().copied(), None, None::<Position>);
+        while let Some(epoch) = next {
+            let of_epoch = pieces.remove(&epoch).unwrap_or_default();
+            let survived = |piece: &Piece| last.is_none_or(|last| piece.number <= last);
+            lineage.extend(of_epoch.into_iter().filter(survived).rev());
+            epoch_ends.extend(end.clone().map(|end| (epoch, end)));
+            let start = epochs.get(&epoch);
+            let follows = start.and_then(|start| start.follows).filter(|(older, _)| *older < epoch);
+            end = start.map(|start| start.position.clone()).or(end);
+            next = follows.map_or_else(|| pieces.range(..epoch).next_back().map(|(older, _)| *older), |(older, _)| Some(older));
             last = follows.map(|(_, number)| number);
         }
-        line.reverse();
-        let empty = Self { bases, began, cuts, ..Self::default() };
-        Self { line: line.into_iter().map(|piece| empty.cut(piece)).collect(), ..empty }.with_breaks()
+        lineage.reverse();
+        let empty = Self { bases, epochs, epoch_ends, ..Self::default() };
+        Self { lineage: lineage.into_iter().map(|piece| empty.trim(piece)).collect(), ..empty }.with_breaks()
     }
 
     fn with_breaks(self) -> Self {
-        Self { breaks: (0..self.line.len()).filter(|place| !matches!(self.join(*place), Join::Goes)).collect(), ..self }
+        Self {
+            breaks: (0..self.lineage.len()).filter(|index| !matches!(self.continuity(*index), Continuity::Continues)).collect(),
+            ..self
+        }
     }
 
-    /// All bases that were finished, oldest first.
+    /// All finished base backups, oldest first.
     #[must_use]
-    pub fn bases(&self) -> &[Base] {
+    pub fn bases(&self) -> &[BaseBackup] {
         &self.bases
     }
 
-    /// What must be held by whoever goes on from a piece with which the log begins; `None` for one that follows another.
+    /// The position required to replay from a piece that starts or restarts the archive. `None` for any other piece.
     #[must_use]
-    pub fn after(&self, piece: &Piece) -> Option<Position> {
-        piece.after.clone().map(|after| self.whole(piece, after))
+    pub fn required_position(&self, piece: &Piece) -> Option<Position> {
+        piece.after.clone().map(|after| self.with_ancestors(piece, after))
     }
 
-    /// The log as far as it counts, oldest first. Positions of PostgreSQL lack their ancestors here.
+    /// The pieces that survived every failover, oldest first. Their PostgreSQL positions lack the timeline history.
     #[must_use]
-    pub fn line(&self) -> &[Piece] {
-        &self.line
+    pub fn lineage(&self) -> &[Piece] {
+        &self.lineage
     }
 
-    /// All instants that can be had, oldest first; between two spans is a gap.
+    /// The recovery window: all restorable times, oldest first. There is a gap between any two spans.
     #[must_use]
     pub fn window(&self) -> Vec<Span> {
         let mut spans: Vec<Span> = Vec::new();
-        for Reach { span, .. } in self.reaches_of_bases().map(|(_, reach)| reach) {
+        for Coverage { span, .. } in self.usable_bases().map(|(_, coverage)| coverage) {
             match spans.last_mut() {
                 Some(last) if span.from <= last.to => last.to = last.to.max(span.to),
                 _ => spans.push(span),
@@ -193,127 +192,127 @@ impl Catalogue {
         spans
     }
 
-    /// Whether a restore may begin with this base: it holds nothing that never counted.
-    pub(crate) fn is_good(&self, base: &Base) -> bool {
-        !self.unusable.contains_key(&base.id) && !self.reach(base).strays
+    /// Whether a restore may start from this backup: it is intact and has no discarded transactions.
+    pub(crate) fn is_usable(&self, base: &BaseBackup) -> bool {
+        !self.unusable.contains_key(&base.id) && !self.coverage(base).diverged
     }
 
     /// Whether another copy of the cluster took the backup, or it holds more of its epoch than the next primary did.
     fn is_foreign(&self, Manifest { promotion, position, .. }: &Manifest) -> bool {
         let Some(promotion) = promotion else { return false };
-        let promoted_ms = self.began.get(&promotion.reign).and_then(|began| began.promoted_ms);
-        let next = self.began.values().find(|began| began.follows.is_some_and(|(reign, _)| reign == promotion.reign));
-        promoted_ms.is_some_and(|ms| ms != promotion.at_ms) || next.is_some_and(|next| !has(&next.position, position))
+        let promoted_ms = self.epochs.get(&promotion.epoch_id).and_then(|start| start.promoted_ms);
+        let next = self.epochs.values().find(|start| start.follows.is_some_and(|(epoch, _)| epoch == promotion.epoch_id));
+        promoted_ms.is_some_and(|ms| ms != promotion.at_ms) || next.is_some_and(|next| !has_reached(&next.position, position))
     }
 
-    /// All good bases.
-    fn reaches_of_bases(&self) -> impl DoubleEndedIterator<Item = (&Base, Reach)> {
+    fn usable_bases(&self) -> impl DoubleEndedIterator<Item = (&BaseBackup, Coverage)> {
         let usable = self.bases.iter().filter(|base| !self.unusable.contains_key(&base.id));
-        usable.map(|base| (base, self.reach(base))).filter(|(_, reach)| !reach.strays)
+        usable.map(|base| (base, self.coverage(base))).filter(|(_, coverage)| !coverage.diverged)
     }
 
-    /// What everything up to this piece holds. Histories of PostgreSQL are long, and stand once for an epoch.
-    fn reaches(&self, piece: &Piece) -> Position {
-        self.whole(piece, piece.reaches.clone())
+    /// The position at the end of this piece. PostgreSQL's timeline history is long, so it is stored once per epoch.
+    fn end_position(&self, piece: &Piece) -> Position {
+        self.with_ancestors(piece, piece.reaches.clone())
     }
 
-    fn whole(&self, piece: &Piece, mut position: Position) -> Position {
-        if let Some(Position::Postgres(began)) = self.began.get(&piece.reign).map(|began| &began.position)
+    fn with_ancestors(&self, piece: &Piece, mut position: Position) -> Position {
+        if let Some(Position::Postgres(start)) = self.epochs.get(&piece.reign).map(|start| &start.position)
             && let Position::Postgres(wal) = &mut position
         {
-            let own = began.ancestors.iter().position(|(timeline, _)| *timeline == wal.timeline);
-            wal.ancestors = began.ancestors[..own.unwrap_or(began.ancestors.len())].to_vec();
+            let depth = start.ancestors.iter().position(|(timeline, _)| *timeline == wal.timeline);
+            wal.ancestors = start.ancestors[..depth.unwrap_or(start.ancestors.len())].to_vec();
         }
         position
     }
 
-    /// The first piece that must stay for this base: the log can be brought back from it on.
-    pub(crate) fn needed_from(&self, base: &Base) -> Option<&Piece> {
-        let reach = self.reach(base);
-        // The one before shows that nothing is missing between.
-        self.line.get(self.restart_point(reach.first).min(reach.first.saturating_sub(1)))
+    /// The first piece that must be retained to roll this backup forward.
+    pub(crate) fn first_needed(&self, base: &BaseBackup) -> Option<&Piece> {
+        let coverage = self.coverage(base);
+        // The preceding piece proves that there is no gap.
+        self.lineage.get(self.restart_point(coverage.first).min(coverage.first.saturating_sub(1)))
     }
 
     /// Whether the archive has everything up to `position`.
     pub(crate) fn has_archived(&self, position: &Position) -> bool {
-        self.line.last().is_some_and(|last| has(&self.reaches(last), position))
+        self.lineage.last().is_some_and(|last| has_reached(&self.end_position(last), position))
     }
 
-    /// The newest instant that can be had.
+    /// The latest restorable time.
     #[must_use]
     pub fn newest(&self) -> Option<Timestamp> {
         self.window().last().map(|span| span.to)
     }
 
-    /// What is stored of the log behind the newest instant that can be had: it follows a gap, and no base yet.
+    /// The part of the archive after the latest restorable time. It follows a gap, and has no base backup yet.
     #[must_use]
-    pub fn out_of_reach(&self) -> Option<Span> {
-        let (from, to) = (self.newest()?, self.line.last()?.complete);
+    pub fn unrestorable_tail(&self) -> Option<Span> {
+        let (from, to) = (self.newest()?, self.lineage.last()?.complete);
         (from < to).then_some(Span { from, to })
     }
 
-    /// Takes a base out that is damaged: wishes are answered without it.
-    pub fn leave_out(&mut self, base: &BaseId) {
+    /// Excludes a damaged base backup from all plans.
+    pub fn exclude(&mut self, base: &BaseId) {
         self.bases.retain(|other| other.id != *base);
     }
 
-    /// When anything was stored here last, as far as is known.
+    /// The time of the last known write to this history.
     #[must_use]
-    pub fn last_seen(&self) -> Option<Timestamp> {
-        let began = self.began.values().map(|began| began.at).max();
-        let stored = self.line.last().map(|piece| piece.complete);
-        began.max(stored).max(self.bases.last().map(|base| base.manifest.at))
+    pub fn last_written(&self) -> Option<Timestamp> {
+        let epoch_start = self.epochs.values().map(|epoch_start| epoch_start.at).max();
+        let stored = self.lineage.last().map(|piece| piece.complete);
+        epoch_start.max(stored).max(self.bases.last().map(|base| base.manifest.at))
     }
 
-    /// How a wish is fulfilled, with the newest base that does.
+    /// Plans a restore from the newest suitable base backup.
     ///
     /// # Errors
     ///
-    /// The store does not have what is needed; with the nearest instants for which it has.
-    pub fn answer(&self, wish: &Wish) -> Result<Plan, Refusal> {
-        if self.reaches_of_bases().next().is_none() {
-            let why = match self.losses().next_back() {
+    /// The repository does not cover the target. The error has the nearest restorable times.
+    pub fn plan_restore(&self, target: &RecoveryTarget) -> Result<Plan, Refusal> {
+        if self.usable_bases().next().is_none() {
+            let why = match self.harmful_damage().next_back() {
                 Some(damage) if damage.needs_another_key() => Reason::BackupKeyInvalid.tag("no base backup can be decrypted"),
                 Some(_) => Reason::BackupDamaged.tag("there is no intact base backup to start from"),
                 None => Reason::NoBaseBackup.tag("there is no finished backup yet: take one with `regentctl backup now`"),
             };
             return Err(Refusal { why, before: None, after: None });
         }
-        match wish {
-            Wish::Latest => {
-                let (base, reach) = self.reaches_of_bases().max_by_key(|(_, reach)| reach.span.to).expect("there is a base");
-                self.check_end(&reach).map(|()| self.plan(base, &reach, reach.end, wish))
+        match target {
+            RecoveryTarget::Latest => {
+                let (base, coverage) = self.usable_bases().max_by_key(|(_, coverage)| coverage.span.to).expect("there is a base");
+                self.check_end(&coverage).map(|()| self.build_plan(base, &coverage, coverage.end, target))
             }
-            // A base's own instant needs no log.
-            Wish::At(at) if self.bases.iter().any(|base| base.manifest.at == *at) => self.at(*at, wish),
-            Wish::At(at) => self.see_one_meant(*at).and_then(|()| self.at(*at, wish)),
-            Wish::Before(text) => self.before(text, wish),
+            // A target at a base backup's own time needs no replay.
+            RecoveryTarget::At(at) if self.bases.iter().any(|base| base.manifest.at == *at) => self.plan_at_time(*at, target),
+            RecoveryTarget::At(at) => self.check_unambiguous(*at).and_then(|()| self.plan_at_time(*at, target)),
+            RecoveryTarget::Before(text) => self.plan_before(text, target),
         }
     }
 
-    /// How a wish is fulfilled with a copy that somebody has already, and no other.
+    /// Plans a restore from an existing `copy` of the data, ignoring all other base backups.
     ///
     /// # Errors
     ///
-    /// As [`Catalogue::answer`]; or no log goes on from the copy.
-    pub fn go_on(mut self, copy: Base, wish: &Wish) -> Result<Plan, Refusal> {
+    /// As [`Catalogue::plan_restore`], or the archive does not continue from the copy.
+    pub fn plan_from(mut self, copy: BaseBackup, target: &RecoveryTarget) -> Result<Plan, Refusal> {
         self.bases = vec![copy];
-        if self.reaches_of_bases().next().is_none() {
+        if self.usable_bases().next().is_none() {
             let why = Reason::ArchiveGap.tag(
                 "the archive does not continue from this copy, which has transactions that a failover discarded: use another one",
             );
             return Err(Refusal { why, before: None, after: None });
         }
-        self.answer(wish)
+        self.plan_restore(target)
     }
 
-    fn at(&self, at: Timestamp, wish: &Wish) -> Result<Plan, Refusal> {
-        for (base, reach) in self.reaches_of_bases().rev() {
-            if reach.span.from <= at && at <= reach.span.to {
-                let idle = reach.first > 0 && self.line[reach.first - 1].complete >= at;
-                let needed = self.line[reach.first..reach.end].iter().position(|piece| piece.complete >= at);
-                let end = if idle { reach.first } else { needed.map_or(reach.first, |needed| reach.first + needed + 1) };
-                return Ok(self.plan(base, &reach, end, wish));
+    fn plan_at_time(&self, at: Timestamp, target: &RecoveryTarget) -> Result<Plan, Refusal> {
+        for (base, coverage) in self.usable_bases().rev() {
+            if coverage.span.from <= at && at <= coverage.span.to {
+                let is_idle = coverage.first > 0 && self.lineage[coverage.first - 1].complete >= at;
+                let needed = self.lineage[coverage.first..coverage.end].iter().position(|piece| piece.complete >= at);
+                let end =
+                    if is_idle { coverage.first } else { needed.map_or(coverage.first, |needed| coverage.first + needed + 1) };
+                return Ok(self.build_plan(base, &coverage, end, target));
             }
         }
         let window = self.window();
@@ -323,19 +322,21 @@ impl Catalogue {
         Err(Refusal { why: reason.tag(format!("the backups do not cover {at}")), before, after })
     }
 
-    fn before(&self, text: &str, wish: &Wish) -> Result<Plan, Refusal> {
+    fn plan_before(&self, text: &str, target: &RecoveryTarget) -> Result<Plan, Refusal> {
         let refuse = |why: String| Refusal { why, before: None, after: None };
-        let named = Named::read(text, &self.bases[0].manifest.position).map_err(refuse)?;
-        let Some(place) = self.find(&named) else {
+        let txn = TargetTxn::parse(text, &self.bases[0].manifest.position).map_err(refuse)?;
+        let Some(index) = self.find(&txn) else {
             return Err(refuse(Reason::TargetOutOfRange.tag(format!("the archive has no transaction {text}"))));
         };
-        // A base within that very piece may hold the transaction already.
-        let fits =
-            |(base, reach): &(&Base, Reach)| !named.is_held(&base.manifest.position) && reach.first <= place && place < reach.end;
-        let mut fitting: Vec<_> = self.reaches_of_bases().filter(fits).collect();
-        fitting.sort_by_key(|(_, reach)| reach.first < place || matches!(named, Named::Position(_) | Named::Lsn(_)));
-        match fitting.pop() {
-            Some((base, reach)) => Ok(self.plan(base, &reach, place + 1, wish)),
+        // A base backup taken within that piece may already contain the transaction.
+        let fits = |(base, coverage): &(&BaseBackup, Coverage)| {
+            !txn.is_in_backup(&base.manifest.position) && coverage.first <= index && index < coverage.end
+        };
+        let mut candidates: Vec<_> = self.usable_bases().filter(fits).collect();
+        candidates
+            .sort_by_key(|(_, coverage)| coverage.first < index || matches!(txn, TargetTxn::Position(_) | TargetTxn::Lsn(_)));
+        match candidates.pop() {
+            Some((base, coverage)) => Ok(self.build_plan(base, &coverage, index + 1, target)),
             None => Err(refuse(
                 Reason::TargetOutOfRange
                     .tag(format!("no remaining base backup precedes transaction {text} with a continuous archive up to it")),
@@ -343,72 +344,77 @@ impl Catalogue {
         }
     }
 
-    /// The piece in which the transaction ended.
-    fn find(&self, named: &Named) -> Option<usize> {
-        let place = match named {
-            Named::Id(id) => {
-                return self.line.iter().position(|piece| piece.ended.iter().any(|(first, last)| (*first..=*last).contains(id)));
+    /// Index of the piece in which the transaction ended.
+    fn find(&self, txn: &TargetTxn) -> Option<usize> {
+        let index = match txn {
+            TargetTxn::Xid(id) => {
+                return self
+                    .lineage
+                    .iter()
+                    .position(|piece| piece.ended.iter().any(|(first, last)| (*first..=*last).contains(id)));
             }
-            named => self.search(|piece| !named.is_in(&piece.reaches)).place,
+            txn => self.search(|piece| !txn.is_in_archive(&piece.reaches)).index,
         };
-        (place < self.line.len()).then_some(place)
+        (index < self.lineage.len()).then_some(index)
     }
 
-    fn join(&self, index: usize) -> Join<'_> {
-        let piece = &self.line[index];
+    fn continuity(&self, index: usize) -> Continuity<'_> {
+        let piece = &self.lineage[index];
         if let Some(after) = &piece.after {
-            return Join::Anew(after);
+            return Continuity::Restarts(after);
         }
         let follows = index.checked_sub(1).is_some_and(|before| {
-            let before = &self.line[before];
-            let first = || self.began.get(&piece.reign).and_then(|began| began.follows);
+            let before = &self.lineage[before];
+            let first = || self.epochs.get(&piece.reign).and_then(|start| start.follows);
             if piece.reign == before.reign {
                 piece.number == before.number + 1 || self.omitted.contains_key(&index)
             } else {
                 piece.number == 1 && first() == Some((before.reign, before.number))
             }
         });
-        if follows || index.checked_sub(1).is_some_and(|before| piece.adjoins(&self.line[before])) {
-            return Join::Goes;
+        if follows || index.checked_sub(1).is_some_and(|before| piece.adjoins(&self.lineage[before])) {
+            return Continuity::Continues;
         }
-        piece.starts.as_deref().filter(|_| piece.standalone).map_or(Join::Hole, Join::Anew)
+        piece.previous_end.as_deref().filter(|_| piece.standalone).map_or(Continuity::Gap, Continuity::Restarts)
     }
 
-    /// The first piece with something that the base lacks.
-    fn first_new(&self, base: &Base) -> sparse::Found {
-        self.search(|piece| has(&base.manifest.position, &self.reaches(piece)))
+    /// The first piece with transactions that the backup lacks.
+    fn first_new(&self, base: &BaseBackup) -> sparse::SearchResult {
+        self.search(|piece| has_reached(&base.manifest.position, &self.end_position(piece)))
     }
 
-    fn reach(&self, base: &Base) -> Reach {
+    fn coverage(&self, base: &BaseBackup) -> Coverage {
         let Manifest { position, at, .. } = &base.manifest;
-        let first = self.first_new(base).place;
-        let (strays, goes_on) = match self.line.get(first).map(|piece| (piece, self.join(first))) {
-            None | Some((_, Join::Hole)) => (false, false),
-            Some((piece, Join::Anew(after))) if !has(position, &self.whole(piece, after.clone())) => (false, false),
-            // The log goes on from here: what the base has and it does not know never counted.
+        let first = self.first_new(base).index;
+        let (diverged, continues) = match self.lineage.get(first).map(|piece| (piece, self.continuity(first))) {
+            None | Some((_, Continuity::Gap)) => (false, false),
+            Some((piece, Continuity::Restarts(after))) if !has_reached(position, &self.with_ancestors(piece, after.clone())) => {
+                (false, false)
+            }
+            // The archive continues from here, so any transaction that only the backup has was discarded.
             Some((piece, _)) => {
-                let is_on = is_on(position, &self.reaches(piece));
-                (!is_on, is_on)
+                let on_lineage = is_on_lineage(position, &self.end_position(piece));
+                (!on_lineage, on_lineage)
             }
         };
         let start = self.first_read(first);
         // The first new transaction began in an earlier piece, and a part of it is missing.
-        let is_torn = self.breaks.iter().any(|hole| (start + 1..=first).contains(hole)) && self.line[start].standalone;
-        let end = if goes_on && !is_torn {
-            self.breaks.iter().copied().find(|end| *end > first).unwrap_or(self.line.len())
+        let is_torn = self.breaks.iter().any(|hole| (start + 1..=first).contains(hole)) && self.lineage[start].standalone;
+        let end = if continues && !is_torn {
+            self.breaks.iter().copied().find(|end| *end > first).unwrap_or(self.lineage.len())
         } else {
             first
         };
         let end = self.unreadable.range(start..end).next().map_or(end, |damaged| first.max(*damaged));
-        let strays = strays || self.is_foreign(&base.manifest);
-        let to = end.checked_sub(1).map_or(*at, |last| self.line[last].complete.max(*at));
-        Reach { first, end, span: Span { from: *at, to }, strays }
+        let diverged = diverged || self.is_foreign(&base.manifest);
+        let to = end.checked_sub(1).map_or(*at, |last| self.lineage[last].complete.max(*at));
+        Coverage { first, end, span: Span { from: *at, to }, diverged }
     }
 
-    /// The last place up to `first` from which the log can be read without earlier pieces.
+    /// The last index up to `first` from which the archive can be read without earlier pieces.
     pub(crate) fn restart_point(&self, first: usize) -> usize {
         let Some(file) = self.continued_file(first) else { return first };
-        self.line[..=first].iter().rposition(|piece| piece.standalone || piece.begins(file)).unwrap_or(first)
+        self.lineage[..=first].iter().rposition(|piece| piece.standalone || piece.starts_file(file)).unwrap_or(first)
     }
 
     /// The first piece that a restore downloads. A PostgreSQL backup has the earlier part of the segment.
@@ -417,45 +423,44 @@ impl Catalogue {
     }
 
     fn is_wal(&self) -> bool {
-        self.line.first().is_some_and(|piece| matches!(piece.reaches, Position::Postgres(_)))
+        self.lineage.first().is_some_and(|piece| matches!(piece.reaches, Position::Postgres(_)))
     }
 
-    /// Log files are brought back whole: where the first piece begins in the middle of one, those before it are needed, too.
+    /// Log files are restored whole: if the first piece starts in the middle of a file, earlier pieces are needed too.
     pub(crate) fn file_start(&self, first: usize) -> usize {
         let Some(file) = self.continued_file(first) else { return first };
-        self.line[..first].iter().rposition(|piece| piece.begins(file)).unwrap_or(first)
+        self.lineage[..first].iter().rposition(|piece| piece.starts_file(file)).unwrap_or(first)
     }
 
     fn continued_file(&self, first: usize) -> Option<&str> {
-        let extent = self.line[first..].iter().flat_map(|piece| &piece.extents).next()?;
+        let extent = self.lineage[first..].iter().flat_map(|piece| &piece.extents).next()?;
         (extent.offset > 0).then_some(&extent.file)
     }
 
-    fn plan(&self, base: &Base, reach: &Reach, end: usize, wish: &Wish) -> Plan {
-        let start = if self.is_wal() { self.file_start(reach.first) } else { self.restart_point(reach.first) };
-        let from = if end > reach.first { start } else { reach.first };
-        let whole = if matches!(wish, Wish::Latest) { end } else { end.saturating_sub(1).max(reach.first) };
-        let held = whole.checked_sub(1).filter(|last| *last >= reach.first).map(|last| self.reaches(&self.line[last]));
-        let mut pieces = self.line[from..end].to_vec();
+    fn build_plan(&self, base: &BaseBackup, coverage: &Coverage, end: usize, target: &RecoveryTarget) -> Plan {
+        let start = if self.is_wal() { self.file_start(coverage.first) } else { self.restart_point(coverage.first) };
+        let from = if end > coverage.first { start } else { coverage.first };
+        let applied_end = if matches!(target, RecoveryTarget::Latest) { end } else { end.saturating_sub(1).max(coverage.first) };
+        let reached =
+            applied_end.checked_sub(1).filter(|last| *last >= coverage.first).map(|last| self.end_position(&self.lineage[last]));
+        let mut pieces = self.lineage[from..end].to_vec();
         if let Some(last) = pieces.last_mut() {
-            last.reaches = self.reaches(last);
+            last.reaches = self.end_position(last);
         }
-        let ended = pieces.chunk_by(|a, b| a.reign == b.reign).map(|epoch| epoch[0].reign).filter_map(|reign| {
-            let next = self.line.iter().find(|piece| piece.reign > reign)?;
-            Some((reign, self.began.get(&next.reign)?.position.clone()))
+        let epoch_ends = pieces.chunk_by(|a, b| a.reign == b.reign).map(|epoch| epoch[0].reign).filter_map(|epoch| {
+            let next = self.lineage.iter().find(|piece| piece.reign > epoch)?;
+            Some((epoch, self.epochs.get(&next.reign)?.position.clone()))
         });
         Plan {
             base: base.id.clone(),
             position: base.manifest.position.clone(),
-            cuts: ended.collect(),
+            cuts: epoch_ends.collect(),
             pieces,
-            wish: wish.clone(),
-            reaches: held.unwrap_or_else(|| base.manifest.position.clone()),
+            wish: target.clone(),
+            reaches: reached.unwrap_or_else(|| base.manifest.position.clone()),
         }
     }
 }
-
-// === impl Plan ===
 
 impl Plan {
     /// Its pieces without those that a PostgreSQL base backup makes unnecessary.
@@ -473,9 +478,7 @@ impl Plan {
     }
 }
 
-// === impl Nearest ===
-
-impl fmt::Display for Nearest<'_> {
+impl fmt::Display for NearestTimes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.0, self.1) {
             (Some(before), Some(after)) => write!(f, "; the nearest restorable times are {before} and {after}"),

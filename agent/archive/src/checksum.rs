@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_flipped_bit_changes_a_value_unnoticed() {
+    fn bit_flip_never_changes_a_value_undetected() {
         let record = stamp(br#"{"parts":12}"#);
         let parts = |json: &[u8]| parse::<serde_json::Value>(json).map(|record| record["parts"].as_u64());
         assert_eq!([parts(&record), parts(br#"{"parts":12}"#)], [Ok(Some(12)), Ok(Some(12))]);

@@ -13,7 +13,7 @@ use crate::layout::{BaseId, name};
 
 pub(crate) const MISSING: &str = "it is missing";
 /// The most objects that one message names.
-const NAMED: usize = 3;
+const LISTED_MAX: usize = 3;
 
 /// A missing, corrupt or inaccessible object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,8 +25,8 @@ pub struct Damage {
     /// For a run of WAL or binlog objects: the number of the last one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub through: Option<u64>,
-    /// What is wrong with it.
-    pub why: String,
+    #[serde(rename = "why")]
+    pub reason: String,
     /// Every restore works without it.
     pub harmless: bool,
     /// An operator has accepted the loss.
@@ -35,10 +35,10 @@ pub struct Damage {
 }
 
 impl Damage {
-    pub(crate) fn new(object: &str, why: &str) -> Self {
-        let is_redundant = [name::FOUNDING, name::INDEX, name::EPOCHS].iter().any(|kind| object.starts_with(kind));
+    pub(crate) fn new(object: &str, reason: &str) -> Self {
+        let is_redundant = [name::HISTORY, name::INDEX, name::EPOCHS].iter().any(|kind| object.starts_with(kind));
         let harmless = is_redundant || [name::VERIFIED, name::CHECKSUMS].iter().any(|file| object.ends_with(file));
-        Self { object: object.to_owned(), why: why.to_owned(), harmless, ..Self::default() }
+        Self { object: object.to_owned(), reason: reason.to_owned(), harmless, ..Self::default() }
     }
 
     /// `None` if the error is not about one object, such as an outage.
@@ -46,31 +46,31 @@ impl Damage {
     pub fn of(error: &Error) -> Option<Self> {
         match error {
             Error::Missing { name, .. } => Some(Self::new(name, MISSING)),
-            Error::Damaged { name, why } => Some(Self::new(name, why)),
+            Error::Damaged { name, why: reason } => Some(Self::new(name, reason)),
             _ => None,
         }
     }
 
-    /// The object may be intact, but the key at hand does not open it.
+    /// The object may be intact, but the configured key does not decrypt it.
     #[must_use]
     pub fn needs_another_key(&self) -> bool {
-        Reason::BackupKeyInvalid.is_in(&self.why)
+        Reason::BackupKeyInvalid.is_in(&self.reason)
     }
 
     /// Whether this is a base backup or dump from before `time` that was moved to an offline storage class.
     #[must_use]
     pub fn is_offline_before(&self, time: Timestamp) -> bool {
         let taken = base_of(self.object.trim_start_matches(name::DUMPS)).and_then(|base| base.time());
-        Reason::BackupOffline.is_in(&self.why) && taken.is_some_and(|taken| taken < time)
+        Reason::BackupOffline.is_in(&self.reason) && taken.is_some_and(|taken| taken < time)
     }
 
-    /// Names the first few.
+    /// Formats the first few entries, and counts the rest.
     pub fn list<'a>(all: impl IntoIterator<Item = &'a Self>) -> String {
         let mut all = all.into_iter();
-        let named: Vec<String> = all.by_ref().take(NAMED).map(ToString::to_string).collect();
+        let listed: Vec<String> = all.by_ref().take(LISTED_MAX).map(ToString::to_string).collect();
         match all.count() {
-            0 => named.join("; "),
-            more => format!("{}; and {more} more", named.join("; ")),
+            0 => listed.join("; "),
+            more => format!("{}; and {more} more", listed.join("; ")),
         }
     }
 
@@ -102,30 +102,30 @@ impl Damage {
     }
 
     pub(crate) fn pieces(&self) -> Option<RangeInclusive<PieceId>> {
-        let (reign, first) = self.numbered(name::LOG)?;
-        Some((reign, first)..=(reign, self.through.unwrap_or(first)))
+        let (epoch, first) = self.piece_id_in(name::LOG)?;
+        Some((epoch, first)..=(epoch, self.through.unwrap_or(first)))
     }
 
     /// The last piece that a damaged index lists.
-    pub(crate) fn indexed(&self) -> Option<PieceId> {
-        self.numbered(name::INDEX)
+    pub(crate) fn last_indexed(&self) -> Option<PieceId> {
+        self.piece_id_in(name::INDEX)
     }
 
-    fn numbered(&self, folder: &str) -> Option<PieceId> {
-        let (reign, numbers) = self.object.strip_prefix(folder)?.strip_prefix('/')?.split_once('/')?;
-        Some((reign.parse().ok()?, numbers.rsplit('-').next()?.parse().ok()?))
+    fn piece_id_in(&self, dir: &str) -> Option<PieceId> {
+        let (epoch, numbers) = self.object.strip_prefix(dir)?.strip_prefix('/')?.split_once('/')?;
+        Some((epoch.parse().ok()?, numbers.rsplit('-').next()?.parse().ok()?))
     }
 }
 
 fn base_of(object: &str) -> Option<BaseId> {
     let mut names = object.split('/');
-    names.next().filter(|folder| [name::BASES, name::PAGED_BASES].contains(folder))?;
+    names.next().filter(|dir| [name::BASES, name::PAGED_BASES].contains(dir))?;
     names.next()?.parse().ok()
 }
 
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let through = self.through.map(|last| format!(" to {last:010}")).unwrap_or_default();
-        write!(f, "{}{through}: {}", self.object, self.why)
+        write!(f, "{}{through}: {}", self.object, self.reason)
     }
 }

@@ -2,38 +2,39 @@
 
 use jiff::Timestamp;
 
-use crate::catalogue::{Base, Catalogue};
+use crate::catalogue::{BaseBackup, Catalogue};
 use crate::layout::{BaseId, Piece};
 use crate::paged::chain::Chains;
 use crate::retention::Expired;
 
-/// What one backup history has from before `cutoff`, without the log that younger backups need. `names` are those of all base
-/// backups, finished or not. `is_archiving` says that the log will be continued, however old its end is.
+/// Selects everything older than `cutoff` in one backup history, except the WAL or binlog that newer backups need. `names` lists
+/// all base backups, finished or not. `is_archiving` means that the archive will be continued, however old its end is.
 #[must_use]
 pub fn due(catalogue: &Catalogue, names: &[BaseId], cutoff: Timestamp, is_archiving: bool) -> Expired {
     // An incremental backup is as old as the oldest backup that it needs.
     let chains = Chains::new(catalogue.bases());
-    let is_old =
-        |id: &&BaseId| id.time().is_some_and(|begun| chains.of(id).map(|base| base.manifest.at).min().unwrap_or(begun) < cutoff);
+    let is_old = |id: &&BaseId| {
+        id.time().is_some_and(|started| chains.of(id).map(|base| base.manifest.at).min().unwrap_or(started) < cutoff)
+    };
     let bases: Vec<BaseId> = names.iter().filter(is_old).cloned().collect();
-    let remaining: Vec<&Base> = catalogue.bases().iter().filter(|base| !bases.contains(&base.id)).collect();
-    let line = catalogue.line();
-    let continued = line.len().checked_sub(1).filter(|_| is_archiving || !remaining.is_empty());
-    let log_before = match first_young(line, cutoff).or(continued) {
-        // Also a base backup that is still to be taken needs a place from which the log can be read.
+    let remaining: Vec<&BaseBackup> = catalogue.bases().iter().filter(|base| !bases.contains(&base.id)).collect();
+    let lineage = catalogue.lineage();
+    let continued = lineage.len().checked_sub(1).filter(|_| is_archiving || !remaining.is_empty());
+    let log_before = match first_since(lineage, cutoff).or(continued) {
+        // A future base backup also needs a piece from which the archive can be read.
         Some(first) => {
-            let needed = remaining.iter().filter_map(|base| catalogue.needed_from(base));
-            needed.chain(line.get(catalogue.restart_point(first))).map(|piece| (piece.reign, piece.number)).min()
+            let needed = remaining.iter().filter_map(|base| catalogue.first_needed(base));
+            needed.chain(lineage.get(catalogue.restart_point(first))).map(|piece| (piece.reign, piece.number)).min()
         }
-        None => line.last().map(|last| (last.reign, last.number + 1)),
+        None => lineage.last().map(|last| (last.reign, last.number + 1)),
     };
     Expired { bases, log_before }
 }
 
-pub(crate) fn first_young(line: &[Piece], cutoff: Timestamp) -> Option<usize> {
-    let first = line.iter().position(|piece| piece.complete >= cutoff)?;
-    // The pieces of a backlog repeat the time of the piece before them, although their transactions are younger.
-    Some(first - line[..first].windows(2).rev().take_while(|pair| pair[0].complete == pair[1].complete).count())
+pub(crate) fn first_since(lineage: &[Piece], cutoff: Timestamp) -> Option<usize> {
+    let first = lineage.iter().position(|piece| piece.complete >= cutoff)?;
+    // The pieces of a backlog repeat the time of the piece before them, although their transactions are newer.
+    Some(first - lineage[..first].windows(2).rev().take_while(|pair| pair[0].complete == pair[1].complete).count())
 }
 
 #[cfg(test)]
@@ -43,34 +44,34 @@ mod tests {
     use regent_core::{EngineKind, Position};
 
     use super::*;
-    use crate::layout::{Extent, Manifest, Reign};
+    use crate::layout::{EpochId, Extent, Manifest};
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()
     }
 
-    /// The first piece that stays at the cutoff 100. Each is given by its time and its offset in the log file.
+    /// The first retained piece at the cutoff 100. Each piece is given by its time and its offset in the log file.
     fn first_kept(pieces: &[(i64, u64)], is_archiving: bool) -> u64 {
         let piece = |(number, &(second, offset)): (u64, &(i64, u64))| -> Piece {
             let header = serde_json::json!({
-                "reign": Reign::default(), "number": number, "complete": at(second),
+                "reign": EpochId::default(), "number": number, "complete": at(second),
                 "extents": [Extent { file: "binlog".to_owned(), offset, bytes: 1 }],
                 "reaches": Position::empty(EngineKind::Mysql),
             });
             serde_json::from_value(header).unwrap()
         };
-        let log = BTreeMap::from([(Reign::default(), (1..).zip(pieces).map(piece).collect())]);
+        let log = BTreeMap::from([(EpochId::default(), (1..).zip(pieces).map(piece).collect())]);
         due(&Catalogue::new(Vec::new(), log, BTreeMap::new()), &[], at(100), is_archiving).log_before.unwrap().1
     }
 
     #[test]
-    fn a_log_file_stays_whole_while_it_is_young_or_open() {
+    fn recent_or_open_log_file_is_retained_whole() {
         assert_eq!(first_kept(&[(1, 0), (2, 0), (3, 1), (100, 2)], false), 2);
         assert_eq!([true, false].map(|is_archiving| first_kept(&[(1, 0), (2, 0), (3, 1)], is_archiving)), [2, 4]);
     }
 
     #[test]
-    fn a_backlog_is_as_young_as_its_end() {
+    fn backlog_is_dated_by_its_last_piece() {
         assert_eq!(first_kept(&[(1, 0), (2, 0), (2, 0), (2, 0), (150, 0)], false), 3);
     }
 
@@ -78,7 +79,7 @@ mod tests {
     fn old_backups_and_uploads_are_due_and_foreign_names_are_not() {
         let base = |second| {
             let manifest = Manifest::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql), at(second));
-            Base { id: BaseId::new(at(second), 1), manifest, verified: None }
+            BaseBackup { id: BaseId::new(at(second), 1), manifest, verified: None }
         };
         let catalogue = Catalogue::new(vec![base(99), base(100)], BTreeMap::new(), BTreeMap::new());
         let mut names = [98, 99, 100, 101].map(|second| base(second).id).to_vec();

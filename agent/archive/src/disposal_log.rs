@@ -3,17 +3,17 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::{Error, Store};
+use crate::{Error, Repository};
 
 /// The records of all clusters of one name.
 #[derive(Clone, Debug)]
-pub struct DisposalLog(Store);
+pub struct DisposalLog(Repository);
 
 impl DisposalLog {
     /// Sends no request yet.
     #[must_use]
-    pub fn open(store: &Store, cluster: &str) -> Self {
-        Self(store.below(cluster).below("disposals"))
+    pub fn open(repo: &Repository, cluster: &str) -> Self {
+        Self(repo.subdir(cluster).subdir("disposals"))
     }
 
     /// The sequence numbers above `after`, in order.
@@ -23,7 +23,6 @@ impl DisposalLog {
         Ok(objects.iter().filter_map(seq).collect())
     }
 
-    /// Reads one record.
     pub async fn get<T: DeserializeOwned>(&self, seq: u64) -> Result<T, Error> {
         self.0.get_json(&name(seq)).await
     }

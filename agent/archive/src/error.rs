@@ -3,87 +3,75 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A backup or a restore could not go on. Each message names the thing and the remedy.
+/// Each message names what failed and the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Settings, or what was asked for, cannot work.
+    /// The configuration or the request is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// The store refuses, and would again.
+    /// The repository rejected the request. A retry will not help.
     #[error("{store}: {why}")]
     Refused {
-        /// Its URL.
+        /// The repository URL.
         store: String,
-        /// What it refuses, and the remedy.
+        /// The cause and the remedy.
         why: String,
     },
-    /// A name is in use, with other contents: nothing is overwritten.
+    /// The object exists with other contents. Nothing is overwritten.
     #[error("{store}: {name} already exists with other contents: give each cluster its own path, and stop the other writer")]
     Taken {
-        /// Its URL.
+        /// The repository URL.
         store: String,
-        /// The name in the store.
         name: String,
     },
-    /// There may be room again.
+    /// The repository is full, possibly only for now.
     #[error("{store}: the repository is full: add space, or shorten the retention (backup.keep)")]
     Full {
-        /// Its URL.
+        /// The repository URL.
         store: String,
     },
-    /// The store is away or slow: it may come back.
+    /// The repository is unreachable or slow, possibly only for now.
     #[error("{store}: {why}")]
     Away {
-        /// Its URL.
+        /// The repository URL.
         store: String,
-        /// What happened.
         why: String,
     },
-    /// Something that must be in the store is not.
+    /// A required object does not exist.
     #[error("{store} lacks {name}: it was deleted, or never finished; take another backup")]
     Missing {
-        /// The store's URL.
+        /// The repository URL.
         store: String,
-        /// Its name in the store.
         name: String,
     },
-    /// Something in the store cannot be read.
+    /// An object cannot be read.
     #[error("{name} in the repository cannot be read: {why}")]
-    Damaged {
-        /// Its name in the store.
-        name: String,
-        /// Why.
-        why: String,
-    },
+    Damaged { name: String, why: String },
     /// Another copy of the cluster has written to this backup history.
-    #[error("the backup history has forked: {}", .0.why)]
+    #[error("the backup history has forked: {}", .0.reason)]
     Forked(Box<crate::fork::Fork>),
-    /// A local file or directory.
+    /// An operation on a local file or directory failed.
     #[error("{what} {}: {source}", .path.display())]
     Local {
-        /// What was tried.
+        /// The failed action.
         what: &'static str,
-        /// On what.
         path: PathBuf,
-        /// Why it failed.
         source: io::Error,
     },
 }
 
-// === impl Error ===
-
 impl Error {
-    /// Whether the same may work later without anybody's help.
+    /// Whether a retry may succeed without an operator's help.
     #[must_use]
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(self, Self::Away { .. } | Self::Full { .. })
     }
 
-    pub(crate) fn local(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
-        move |source| Self::Local { what, path: path.to_owned(), source }
+    pub(crate) fn local(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Local { what: action, path: path.to_owned(), source }
     }
 
-    pub(crate) fn damaged(name: &str, why: impl ToString) -> Self {
-        Self::Damaged { name: name.to_owned(), why: why.to_string() }
+    pub(crate) fn damaged(name: &str, reason: impl ToString) -> Self {
+        Self::Damaged { name: name.to_owned(), why: reason.to_string() }
     }
 }

@@ -2,14 +2,14 @@
 //!
 //! ```text
 //!   <id>                  ▪▪▪▪▪▪▪▪▪│▪▪▪▪▪▪   the copy that wrote first keeps the history
-//!   <id>-fork-<random>             └ ▪▪▪▪▪   the copy that meets those objects starts its own, and reads the older part here
+//!   <id>-fork-<random>             └ ▪▪▪▪▪   the copy that finds those objects starts its own, and reads the older part here
 //! ```
 //!
 //! Regent cannot know which copy is production. Both report the fork, and restores need a named history, until an operator keeps one.
 
 use serde::{Deserialize, Serialize};
 
-use crate::layout::Reign;
+use crate::layout::EpochId;
 
 const INFIX: &str = "-fork-";
 
@@ -17,31 +17,33 @@ const INFIX: &str = "-fork-";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Promotion {
-    /// The epoch that it began.
-    pub reign: Reign,
+    #[serde(rename = "reign")]
+    pub epoch_id: EpochId,
     /// When it was proposed, in ms since 1970.
     pub at_ms: u64,
 }
 
-/// Where a backup history left another.
+/// Where a backup history forked from another.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Fork {
-    /// The history that it left.
-    pub of: String,
-    /// Its own last WAL or binlog object there.
-    pub last: Option<(Reign, u64)>,
-    /// What its archiver met there.
-    pub why: String,
-    /// The promotion of the primary that noticed.
-    pub noticed_in: Option<Promotion>,
+    /// The ID of the parent history.
+    #[serde(rename = "of")]
+    pub parent: String,
+    /// This copy's last WAL or binlog object in the parent history.
+    pub last: Option<(EpochId, u64)>,
+    /// The conflict that its archiver found there.
+    #[serde(rename = "why")]
+    pub reason: String,
+    /// The promotion of the primary that detected the fork.
+    #[serde(rename = "noticed_in")]
+    pub detected_in: Option<Promotion>,
 }
 
 impl Promotion {
-    /// See the fields.
     #[must_use]
-    pub fn new(reign: Reign, at_ms: u64) -> Self {
-        Self { reign, at_ms }
+    pub fn new(epoch_id: EpochId, at_ms: u64) -> Self {
+        Self { epoch_id, at_ms }
     }
 }
 
@@ -60,5 +62,5 @@ pub fn id(history: &str, random: u32) -> String {
 /// Whether `id` is a well-formed fork of the history `root`. It becomes part of paths.
 #[must_use]
 pub fn is_fork_of(id: &str, root: &str) -> bool {
-    id.split_once(INFIX).is_some_and(|(of, random)| of == root && u32::from_str_radix(random, 16).is_ok())
+    id.split_once(INFIX).is_some_and(|(parent, random)| parent == root && u32::from_str_radix(random, 16).is_ok())
 }

@@ -3,8 +3,8 @@
 //! A standby needs a complete list of running transactions. The list is incomplete while one of them has more than 64
 //! subtransactions. The standby then waits for a complete list, or until all transactions of the first one have ended.
 
-use crate::wal::{self, Walk};
-use crate::wal_edit::{kind, word};
+use crate::wal::{self, Scanner};
+use crate::wal_edit::{record_type, u32_at};
 
 const SHUTDOWN_CHECKPOINT: (u8, u8) = (0, 0x00);
 const RUNNING_XACTS: (u8, u8) = (8, 0x10);
@@ -13,10 +13,10 @@ const OVERFLOWED: usize = 8;
 const NEXT_XID: usize = 12;
 const OLDEST_XID: usize = 16;
 
-/// Follows the WAL until the standby would open.
+/// Scans the WAL until the standby would accept connections.
 #[derive(Clone, Debug)]
 pub struct HotStandby {
-    walk: Walk,
+    scanner: Scanner,
     start: u64,
     /// The first transaction that began after the first incomplete list.
     next_xid: Option<u32>,
@@ -27,14 +27,14 @@ impl HotStandby {
     /// For a recovery from the LSN `start`.
     #[must_use]
     pub fn new(segment_size: u64, start: u64) -> Self {
-        Self { walk: Walk::new(segment_size, start - start % segment_size), start, next_xid: None, is_open: false }
+        Self { scanner: Scanner::new(segment_size, start - start % segment_size), start, next_xid: None, is_open: false }
     }
 
     /// Takes the next bytes, beginning with the segment that holds the start. Returns whether the standby is open after them.
     pub fn replay(&mut self, bytes: &[u8]) -> bool {
         if !self.is_open {
-            self.walk.visit(bytes, &mut |lsn, head| {
-                self.is_open = lsn >= self.start && opens(head, &mut self.next_xid);
+            self.scanner.visit(bytes, &mut |lsn, head| {
+                self.is_open = lsn >= self.start && opens_standby(head, &mut self.next_xid);
                 !self.is_open
             });
         }
@@ -42,12 +42,12 @@ impl HotStandby {
     }
 }
 
-fn opens(head: &[u8], next_xid: &mut Option<u32>) -> bool {
-    match (kind(head), wal::main_data(head).and_then(|at| head.get(at..at + OLDEST_XID + 4))) {
+fn opens_standby(head: &[u8], next_xid: &mut Option<u32>) -> bool {
+    match (record_type(head), wal::main_data(head).and_then(|at| head.get(at..at + OLDEST_XID + 4))) {
         (SHUTDOWN_CHECKPOINT, _) => true,
         (RUNNING_XACTS, Some(list)) => {
-            let next = *next_xid.get_or_insert_with(|| word(list, NEXT_XID));
-            list[OVERFLOWED] == 0 || word(list, OLDEST_XID).wrapping_sub(next).cast_signed() >= 0
+            let next = *next_xid.get_or_insert_with(|| u32_at(list, NEXT_XID));
+            list[OVERFLOWED] == 0 || u32_at(list, OLDEST_XID).wrapping_sub(next).cast_signed() >= 0
         }
         _ => false,
     }

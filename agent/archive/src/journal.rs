@@ -1,22 +1,22 @@
-//! The archived event journal. It lies beside the backup histories, because it outlives a restore.
+//! The archived event journal. It is stored outside the backup histories, because it outlives a restore.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use crate::{Error, Store, seal};
+use crate::{Error, Repository, seal};
 
 /// The journals of all members of one cluster, compressed and encrypted like the backups.
 #[derive(Clone, Debug)]
-pub struct JournalArchive(Store);
+pub struct JournalArchive(Repository);
 
 impl JournalArchive {
     /// Sends no request yet.
     #[must_use]
-    pub fn open(store: &Store, cluster: &str) -> Self {
-        Self(store.below(cluster).below("journal"))
+    pub fn open(repo: &Repository, cluster: &str) -> Self {
+        Self(repo.subdir(cluster).subdir("journal"))
     }
 
-    /// Stores the entries with these sequence numbers. It can be repeated.
+    /// Stores the entries with these sequence numbers. Idempotent.
     pub async fn put(&self, member: &str, seqs: RangeInclusive<u64>, lines: &[u8]) -> Result<(), Error> {
         let name = format!("{}-{}-{member}", seqs.end(), seqs.start());
         let sealed = seal::seal(lines, self.0.key()).map_err(Error::local("compress", Path::new(&name)))?;
@@ -35,7 +35,7 @@ impl JournalArchive {
 
     /// The lines of one object.
     pub async fn get(&self, name: &str) -> Result<Vec<u8>, Error> {
-        seal::open(&self.0.get(name).await?, self.0.key()).map_err(|why| Error::damaged(name, why))
+        seal::open(&self.0.get(name).await?, self.0.key()).map_err(|reason| Error::damaged(name, reason))
     }
 
     /// Deletes the objects that end before `seq`.
@@ -53,13 +53,13 @@ mod tests {
 
     #[tokio::test]
     async fn expiry_keeps_an_object_with_one_recent_entry() {
-        let store = Store::of(std::sync::Arc::new(object_store::memory::InMemory::new()), None);
-        let archive = JournalArchive::open(&store, "shop");
+        let repo = Repository::of(std::sync::Arc::new(object_store::memory::InMemory::new()), None);
+        let archive = JournalArchive::open(&repo, "shop");
         archive.put("m-1", 1..=4, b"old").await.unwrap();
         archive.put("m-1", 5..=9, b"recent").await.unwrap();
         archive.expire(9).await.unwrap();
         assert_eq!(archive.list().await.unwrap(), [(9, "9-5-m-1".to_owned())]);
         assert_eq!(archive.get("9-5-m-1").await.unwrap(), b"recent");
-        assert!(store.foundings("shop").await.unwrap().is_empty());
+        assert!(repo.histories("shop").await.unwrap().is_empty());
     }
 }

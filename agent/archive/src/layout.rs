@@ -9,62 +9,61 @@ use regent_core::position::Position;
 use regent_core::{EngineKind, Epoch};
 use serde::{Deserialize, Serialize};
 
+pub use crate::compat::layout::*;
 use crate::fork::{self, Promotion};
 
-/// One appointment of a primary: who writes under its name is alone. Epochs are counted within a generation; a new one begins when
-/// a cluster goes on without a lost majority, which may go on, too.
+/// Identifies one primary's epoch, which has a single writer. Epochs are numbered within a generation. Recovery from quorum loss
+/// starts a new generation, because the lost majority may still be running.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
-pub struct Reign {
-    /// Counter of recoveries without a majority.
+pub struct EpochId {
+    /// Counts recoveries from quorum loss.
     pub generation: u64,
-    /// Counter of appointments.
+    /// Counts promotions.
     pub epoch: Epoch,
 }
 
-/// Whose history lies below a founding's name.
+/// Identifies the cluster that a backup history belongs to.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Founding {
+pub struct HistoryRecord {
     /// The cluster's name.
     pub cluster: String,
-    /// The cluster's random identity.
+    /// The backup history ID, derived from the random cluster ID.
     pub id: String,
-    /// Its engine.
     pub engine: EngineKind,
-    /// When its first backup was made.
+    /// When its first backup was taken.
     pub at: Timestamp,
 }
 
-/// A complete copy of a server's data. What the maker fills in is described so; [`crate::Place::store_base`] adds the rest.
+/// Describes a base backup. [`crate::BackupHistory::store_base`] fills in the fields that are set on upload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Its engine.
     pub engine: EngineKind,
-    /// Version of the server that made, started and stopped the copy.
+    /// Version of the server that created, started and stopped the copy.
     pub server_version: String,
     /// PostgreSQL's system identifier; empty for others.
     #[serde(default)]
     pub system_id: String,
-    /// What the copy holds exactly.
+    /// The exact position of the backup.
     pub position: Position,
-    /// An instant at which the primary held all of [`Manifest::position`]: the first to which this base can be brought.
+    /// A time at which the primary had reached [`Manifest::position`]: the earliest recovery target for this backup.
     pub at: Timestamp,
-    /// Size of its files, bytes. Filled in by the store.
+    /// Size of its files, in bytes. Set on upload.
     #[serde(default)]
     pub bytes: u64,
-    /// What it takes in the store, bytes. Filled in by the store.
+    /// Size in the repository, in bytes. Set on upload.
     #[serde(default)]
     pub stored: u64,
-    /// How many parts it has. Filled in by the store.
+    /// The number of parts. Set on upload.
     #[serde(default)]
     pub parts: u64,
-    /// Whether a key is needed to read it. Filled in by the store.
+    /// Set on upload.
     #[serde(default)]
     pub encrypted: bool,
-    /// Which member made it.
+    /// The member that took the backup.
     #[serde(default)]
     pub member: String,
-    /// What was checked on the copy before it was stored, in words.
+    /// Descriptions of the checks that ran before the upload.
     #[serde(default)]
     pub checked: Vec<String>,
     /// The database parameters that the data depend on, as they were configured. `None`: an earlier release recorded none.
@@ -73,16 +72,16 @@ pub struct Manifest {
     /// PostgreSQL: OIDs of databases whose `DROP DATABASE` had begun. Their files may be incomplete in this backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub invalid_databases: Vec<u32>,
-    /// For an incremental backup: the backup that has its unchanged pages. Filled in by the store.
+    /// For an incremental backup: the backup that has its unchanged pages. Set on upload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<BaseId>,
     /// The files were read from a running server. A restore must recover them before it replays the archive.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub streamed: bool,
-    /// The public keys that it is encrypted to. Filled in by the store. Earlier releases recorded none.
+    /// The public keys that it is encrypted to. Set on upload. Earlier releases recorded none.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub recipients: BTreeSet<String>,
-    /// Of the primary that held all of [`Manifest::position`]. Positions alone do not tell two copies of a cluster apart.
+    /// The promotion of the primary that reached [`Manifest::position`]. Positions alone cannot distinguish cluster copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotion: Option<Promotion>,
     /// `backup.at` when it was taken. The default schedule is the empty string.
@@ -90,84 +89,82 @@ pub struct Manifest {
     pub schedule: Option<String>,
 }
 
-/// A base was promoted, written to and read after it was stored.
+/// Records that a server on the base backup was promoted, written to and read after the upload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Verified {
-    /// When.
     pub at: Timestamp,
-    /// What was done, in words.
+    /// Descriptions of the checks that ran.
     pub checked: Vec<String>,
 }
 
-/// Name of a base: when it was made, and some random letters. Sorts by time.
+/// The name of a base backup: its creation time and a random suffix. Sorts by time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct BaseId(String);
 
-/// Where an epoch began.
+/// Records where an epoch started.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Began {
-    /// Which.
-    pub reign: Reign,
-    /// What its primary held: whatever older epochs stored beyond it never counted.
+pub struct EpochStart {
+    /// The epoch.
+    pub reign: EpochId,
+    /// The new primary's position. A failover discarded whatever older epochs archived beyond it.
     pub position: Position,
-    /// When it was written down, by the primary's clock.
+    /// When this record was written, by the primary's clock.
     pub at: Timestamp,
     /// The primary's name.
     pub member: String,
-    /// The last piece that counts before its first one; `None` where the log begins, or begins anew.
+    /// The last surviving piece before this epoch. `None` where the archive starts or restarts.
     #[serde(default)]
-    pub follows: Option<(Reign, u64)>,
+    pub follows: Option<(EpochId, u64)>,
     /// See [`Promotion::at_ms`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promoted_ms: Option<u64>,
 }
 
-/// Some bytes of one of the server's log files.
+/// A byte range of one WAL or binlog file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extent {
-    /// The file's own name.
+    /// The file name, without a directory.
     pub file: String,
-    /// Where they stand in it.
     pub offset: u64,
-    /// How many.
     pub bytes: u64,
 }
 
-/// What is known of one object of the log; the bytes of its extents follow, in this order.
+/// The header of one archived WAL or binlog object. The bytes of its extents follow it, in order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Piece {
-    /// In whose epoch it was written.
-    pub reign: Reign,
-    /// Counted from 1 within the epoch, without holes.
+    /// The epoch in which it was archived.
+    pub reign: EpochId,
+    /// Numbered from 1 within the epoch, without gaps.
     pub number: u64,
-    /// Which bytes it holds; none where nothing was written.
+    /// The byte ranges that it holds. They are empty if the server wrote nothing.
     pub extents: Vec<Extent>,
-    /// Everything up to here is in the store, with this piece and those before it.
+    /// The end position: this piece and its predecessors contain everything up to it.
     pub reaches: Position,
-    /// Everything that was acknowledged before this instant is, too; by the primary's clock.
+    /// Every write acknowledged before this time, by the primary's clock, is archived.
     pub complete: Timestamp,
-    /// So many seconds the primary's clock was behind [`Piece::complete`], which never goes back: it was set back, or is another one.
+    /// Seconds that the primary's clock was behind the monotonic [`Piece::complete`], after a clock reset or a failover.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub behind_s: u32,
-    /// Set where the log begins, or begins anew behind a gap: only who holds all of this can go on from here.
+    /// Set where the archive starts, or restarts after a gap: the position that a replay from here requires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<Position>,
-    /// PostgreSQL: ids of the transactions that ended in it, as spans.
+    /// PostgreSQL: the ID ranges of the transactions that ended in it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ended: Vec<(u32, u32)>,
-    /// MySQL and MariaDB: its last whole transaction, and when that was committed.
+    /// MySQL and MariaDB: the GTID and commit time of its last complete transaction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<(String, Timestamp)>,
-    /// Size in the store, bytes.
+    /// Size in the repository, in bytes.
     #[serde(default)]
     pub stored: u64,
-    /// A restore can begin its log with this piece, without the earlier part of the file.
+    /// A replay can start with this piece, without the earlier part of the file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub standalone: bool,
-    /// What the piece before it reaches, in case that one is lost. An index omits this where it lists both.
+    /// The end position of the previous piece, in case that piece is lost. An index omits this where it lists both.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub starts: Option<Box<Position>>,
+    #[serde(rename = "starts")]
+    pub previous_end: Option<Box<Position>>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde gives a reference")]
@@ -175,13 +172,13 @@ fn is_zero(number: &u32) -> bool {
     *number == 0
 }
 
-/// Objects of one founding, by their names below it.
+/// Object names, relative to their backup history.
 pub(crate) mod name {
-    use super::{BaseId, Reign};
+    use super::{BaseId, EpochId};
 
-    pub(crate) const FOUNDING: &str = "founding.json";
+    pub(crate) const HISTORY: &str = "founding.json";
     pub(crate) const BASES: &str = "base";
-    /// Apart from the others, because an earlier release would take these backups for its own format.
+    /// A separate prefix, because an earlier release would mistake these backups for its own format.
     pub(crate) const PAGED_BASES: &str = "base2";
     pub(crate) const EPOCHS: &str = "epochs";
     pub(crate) const LOG: &str = "log";
@@ -224,43 +221,41 @@ pub(crate) mod name {
         format!("{}/part/{number:08}", self::base(base))
     }
 
-    pub(crate) fn epoch(reign: Reign) -> String {
-        format!("{EPOCHS}/{reign}.json")
+    pub(crate) fn epoch(epoch: EpochId) -> String {
+        format!("{EPOCHS}/{epoch}.json")
     }
 
-    pub(crate) fn piece(reign: Reign, number: u64) -> String {
-        format!("{LOG}/{reign}/{number:010}")
+    pub(crate) fn piece(epoch: EpochId, number: u64) -> String {
+        format!("{LOG}/{epoch}/{number:010}")
     }
 
-    pub(crate) fn index(reign: Reign, from: u64, to: u64) -> String {
-        format!("{INDEX}/{reign}/{from:010}-{to:010}")
+    pub(crate) fn index(epoch: EpochId, from: u64, to: u64) -> String {
+        format!("{INDEX}/{epoch}/{from:010}-{to:010}")
     }
 }
 
-/// The name of a founding: a cluster begins anew each time a backup has taken the place of its data, and what was stored before stays.
+/// The ID of a backup history. Each restore starts a new data incarnation and history, and the earlier histories remain.
 #[must_use]
-pub fn founding_id(cluster: &str, life: u64) -> String {
-    if life == 0 { cluster.to_owned() } else { format!("{cluster}-{life}") }
+pub fn history_id(cluster: &str, incarnation: u64) -> String {
+    if incarnation == 0 { cluster.to_owned() } else { format!("{cluster}-{incarnation}") }
 }
 
-/// The opposite of [`founding_id`]: a cluster's identity is a UUID.
+/// The inverse of [`history_id`]. A cluster ID is a UUID.
 #[must_use]
-pub fn cluster_and_life(founding: &str) -> (&str, u64) {
-    const UUID: usize = 36;
-    let founding = fork::root(founding);
-    let life = founding.get(UUID..).and_then(|rest| rest.strip_prefix('-')?.parse().ok());
-    life.map_or((founding, 0), |life| (&founding[..UUID], life))
+pub fn split_history_id(id: &str) -> (&str, u64) {
+    const UUID_LEN: usize = 36;
+    let id = fork::root(id);
+    let incarnation = id.get(UUID_LEN..).and_then(|rest| rest.strip_prefix('-')?.parse().ok());
+    incarnation.map_or((id, 0), |incarnation| (&id[..UUID_LEN], incarnation))
 }
 
-// === impl Reign ===
-
-impl fmt::Display for Reign {
+impl fmt::Display for EpochId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:04}.{:010}", self.generation, self.epoch.0)
     }
 }
 
-impl FromStr for Reign {
+impl FromStr for EpochId {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -270,13 +265,13 @@ impl FromStr for Reign {
     }
 }
 
-impl From<Reign> for String {
-    fn from(reign: Reign) -> Self {
-        reign.to_string()
+impl From<EpochId> for String {
+    fn from(epoch: EpochId) -> Self {
+        epoch.to_string()
     }
 }
 
-impl TryFrom<String> for Reign {
+impl TryFrom<String> for EpochId {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
@@ -284,10 +279,8 @@ impl TryFrom<String> for Reign {
     }
 }
 
-// === impl Manifest ===
-
 impl Manifest {
-    /// Of a copy of which only this is known; the rest is empty.
+    /// All other fields are empty.
     #[must_use]
     pub fn new(engine: EngineKind, position: Position, at: Timestamp) -> Self {
         Self {
@@ -313,13 +306,11 @@ impl Manifest {
     }
 }
 
-// === impl BaseId ===
-
 impl BaseId {
     const FULL: &str = "-full";
     const INCREMENTAL: &str = "-incr";
 
-    /// A new name; `random` tells two of one second apart.
+    /// `random` distinguishes backups of the same second.
     #[must_use]
     pub fn new(at: Timestamp, random: u32) -> Self {
         Self(format!("{}-{random:08x}", at.strftime("%Y%m%dT%H%M%SZ")))
@@ -338,7 +329,7 @@ impl BaseId {
         [Self::FULL, Self::INCREMENTAL].iter().find_map(|suffix| self.0.strip_suffix(suffix)).unwrap_or(&self.0)
     }
 
-    /// When its upload began. `None` for a name that Regent did not give.
+    /// When its upload started. `None` for a name that Regent did not generate.
     #[must_use]
     pub fn time(&self) -> Option<Timestamp> {
         let (time, random) = self.stem().split_once('-')?;
@@ -358,19 +349,21 @@ impl FromStr for BaseId {
 
     /// Letters, digits and hyphens: it becomes part of paths.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let good = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-        if good { Ok(Self(text.to_owned())) } else { Err(format!("'{text}' is not a backup name: see `regentctl backup list`")) }
+        let is_valid = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        if is_valid {
+            Ok(Self(text.to_owned()))
+        } else {
+            Err(format!("'{text}' is not a backup name: see `regentctl backup list`"))
+        }
     }
 }
 
-// === impl Piece ===
-
 impl Piece {
-    pub(crate) fn id(&self) -> (Reign, u64) {
+    pub(crate) fn id(&self) -> (EpochId, u64) {
         (self.reign, self.number)
     }
 
-    pub(crate) fn begins(&self, file: &str) -> bool {
+    pub(crate) fn starts_file(&self, file: &str) -> bool {
         self.extents.iter().any(|extent| extent.file == file && extent.offset == 0)
     }
 
@@ -382,16 +375,16 @@ impl Piece {
     /// Whether no byte of the log lies between `before` and this piece, whatever their numbers are.
     pub(crate) fn adjoins(&self, before: &Self) -> bool {
         if self.reign != before.reign {
-            return self.number == 1 && self.starts.as_deref() == Some(&before.reaches);
+            return self.number == 1 && self.previous_end.as_deref() == Some(&before.reaches);
         }
         let ends = before.extents.last().zip(self.extents.first());
         ends.is_some_and(|(last, first)| last.file == first.file && last.offset + last.bytes == first.offset)
     }
 
-    /// Histories of PostgreSQL are the same in all pieces of an epoch, and long in old clusters: they stand in [`Began`] alone.
+    /// Drops PostgreSQL's timeline history. It can be long and is constant within an epoch, so only [`EpochStart`] stores it.
     #[must_use]
     pub(crate) fn without_ancestors(mut self) -> Self {
-        for position in [Some(&mut self.reaches), self.after.as_mut(), self.starts.as_deref_mut()].into_iter().flatten() {
+        for position in [Some(&mut self.reaches), self.after.as_mut(), self.previous_end.as_deref_mut()].into_iter().flatten() {
             if let Position::Postgres(wal) = position {
                 wal.ancestors.clear();
             }
@@ -399,21 +392,21 @@ impl Piece {
         self
     }
 
-    /// Without memory that nobody needs: many are held at once.
+    /// Frees spare capacity, because many headers are in memory at once.
     #[must_use]
-    pub(crate) fn tight(mut self) -> Self {
+    pub(crate) fn shrunk(mut self) -> Self {
         self.extents.shrink_to_fit();
         self.ended.shrink_to_fit();
         self
     }
 
-    /// The opposite of [`Piece::without_ancestors`].
-    pub(crate) fn add_ancestors(&mut self, began: &Position) {
-        let Position::Postgres(began) = began else { return };
+    /// The inverse of [`Piece::without_ancestors`].
+    pub(crate) fn add_ancestors(&mut self, start: &Position) {
+        let Position::Postgres(start) = start else { return };
         for position in [Some(&mut self.reaches), self.after.as_mut()].into_iter().flatten() {
             if let Position::Postgres(wal) = position {
-                let own = began.ancestors.iter().position(|(timeline, _)| *timeline == wal.timeline);
-                wal.ancestors = began.ancestors[..own.unwrap_or(began.ancestors.len())].to_vec();
+                let depth = start.ancestors.iter().position(|(timeline, _)| *timeline == wal.timeline);
+                wal.ancestors = start.ancestors[..depth.unwrap_or(start.ancestors.len())].to_vec();
             }
         }
     }
@@ -424,16 +417,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_sort_as_they_were_made_and_are_read_again() {
-        let (old, new) = (Reign { generation: 0, epoch: Epoch(9) }, Reign { generation: 0, epoch: Epoch(10) });
+    fn names_sort_chronologically_and_round_trip() {
+        let (old, new) = (EpochId { generation: 0, epoch: Epoch(9) }, EpochId { generation: 0, epoch: Epoch(10) });
         assert!(old.to_string() < new.to_string());
         assert_eq!(new.to_string().parse(), Ok(new));
         let base = BaseId::new("2026-11-21T10:00:00Z".parse().expect("an instant"), 7);
         assert_eq!(base.to_string(), "20261121T100000Z-00000007");
         assert!("../x".parse::<BaseId>().is_err());
         let cluster = "4f0c0000-0000-4000-8000-000000000001";
-        for (id, life) in [(cluster, 0), (cluster, 12), ("one", 0)] {
-            assert_eq!(cluster_and_life(&founding_id(id, life)), (id, life));
+        for (id, incarnation) in [(cluster, 0), (cluster, 12), ("one", 0)] {
+            assert_eq!(split_history_id(&history_id(id, incarnation)), (id, incarnation));
         }
     }
 }

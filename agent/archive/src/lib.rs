@@ -1,11 +1,11 @@
 //! Backups: the repository, base backups, continuous WAL or binlog archiving, and restore planning.
 //!
 //! ```text
-//!  <url>/<cluster>/<founding id>/founding.json              whose history this is
-//!                               /epochs/<epoch>.json        where the epoch began: what older ones have beyond it never counted
-//!                               /log/<epoch>/<number>       new bytes of the server's own log files, one header each
-//!                               /index/<epoch>/<from>-<to>  the headers of many pieces, so that nobody reads them one by one
-//!                               /summary/<number>-<random>  a few headers that stand for all indexes; only a cache
+//!  <url>/<cluster>/<history ID>/founding.json               the cluster that owns this backup history
+//!                               /epochs/<epoch>.json        the epoch's start position; older epochs are discarded beyond it
+//!                               /log/<epoch>/<number>       a piece: a header, and new bytes of the WAL or binlog
+//!                               /index/<epoch>/<from>-<to>  the headers of many pieces, readable in one request
+//!                               /summary/<number>-<random>  a few headers that summarize all indexes; only a cache
 //!                               /base/<time>-<random>/manifest.json, part/<number>, checksums.json, verified.json
 //!                               /base2/<time>-<random>-full|incr/…   the same names, in the format of [`paged`]
 //!                               /drills/<time>.json         the outcome of a restore drill
@@ -25,48 +25,53 @@ mod agent_client;
 mod binlog;
 pub mod catalogue;
 mod checksum;
+mod compat;
 mod damage;
 pub mod disposal;
 mod disposal_log;
 mod error;
-mod files;
 pub mod fork;
+pub mod fuzzing;
+mod history;
 pub mod hot_standby;
 mod journal;
 pub mod layout;
 mod limits;
 mod lineage;
-pub mod lives;
+mod log_files;
 pub mod paged;
 mod parts;
-pub mod passing;
-mod place;
 pub mod replay;
+mod repository;
 pub mod restore;
 pub mod retention;
 pub mod schedule;
 mod seal;
+pub mod selection;
 mod ship;
-mod store;
 mod summary;
 mod tail;
 mod wal;
 pub mod wal_edit;
 mod write_times;
 
+pub use crate::compat::root::*;
 pub use agent_client::Agent;
-pub use catalogue::{Catalogue, Plan, Refusal, Span, Wish};
+pub use catalogue::{Catalogue, Plan, RecoveryTarget, Refusal, Span};
 pub use damage::Damage;
 pub use disposal_log::DisposalLog;
 pub use error::Error;
+pub use history::{
+    BackupHistory, Disposable, Dumps, Failure, Incarnation, Log, Outline, Overview, Predecessor, Progress, ProgressFn, Scrub,
+    Task,
+};
 pub use journal::JournalArchive;
-pub use layout::{BaseId, Began, Extent, Founding, Manifest, Piece, Reign, Verified, founding_id};
+pub use layout::{BaseId, EpochId, EpochStart, Extent, HistoryRecord, Manifest, Piece, Verified, history_id};
 pub use limits::Limits;
-pub use lineage::has;
-pub use lives::{Answer, Whose};
-pub use place::{Disposable, Dumps, Failure, Life, Log, Outline, Overview, Place, Predecessor, Progress, Scrub, Task, Told};
-pub use retention::Keep;
+pub use lineage::has_reached;
+pub use repository::{Repository, StoreSettings, system_trust};
+pub use retention::RetentionPolicy;
 pub use schedule::Schedule;
 pub use seal::Key;
-pub use ship::{Serving, Shipped, Shipper};
-pub use store::{Store, StoreSettings, system_trust};
+pub use selection::{HistoryPlan, HistorySelector};
+pub use ship::{PrimaryInfo, Shipped, Shipper};

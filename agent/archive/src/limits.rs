@@ -7,19 +7,19 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
 use crate::error::Error;
-use crate::place::blocking;
+use crate::history::blocking;
 
-/// Time that a late reader may make up for.
+/// The idle time that a transfer may make up for in a burst.
 const BURST: Duration = Duration::from_millis(100);
 
-/// The share of the machine that transfers may use together. Clones have the same budget.
+/// The CPU and I/O budget of all transfers together. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Limits {
     threads: usize,
     idle_threads: Arc<Semaphore>,
     max_rate_mb: Option<NonZeroU32>,
-    /// When the bytes that were counted so far are within the rate.
-    paid_at: Arc<Mutex<Instant>>,
+    /// The time at which the bytes counted so far no longer exceed the rate.
+    ready_at: Arc<Mutex<Instant>>,
 }
 
 impl Default for Limits {
@@ -38,16 +38,16 @@ impl Limits {
             threads,
             idle_threads: Arc::new(Semaphore::new(threads)),
             max_rate_mb: max_rate_mb.and_then(NonZeroU32::new),
-            paid_at: Arc::new(Mutex::new(Instant::now())),
+            ready_at: Arc::new(Mutex::new(Instant::now())),
         }
     }
 
     /// Parts in flight: one per thread, and some on the network. Each takes up to 32 MiB of memory.
-    pub(crate) fn uploads(&self) -> usize {
+    pub(crate) fn max_uploads(&self) -> usize {
         self.threads + 2
     }
 
-    pub(crate) fn downloads(&self) -> usize {
+    pub(crate) fn max_downloads(&self) -> usize {
         self.threads + 5
     }
 
@@ -58,7 +58,7 @@ impl Limits {
     ) -> Result<T, Error> {
         let permit = Arc::clone(&self.idle_threads).acquire_owned().await;
         blocking(move || {
-            let _held = permit;
+            let _permit = permit;
             work()
         })
         .await
@@ -67,9 +67,9 @@ impl Limits {
     /// Counts `bytes`, and returns how long the caller must pause to keep the rate.
     pub(crate) fn pause_for(&self, bytes: u64, now: Instant) -> Duration {
         let Some(rate) = self.max_rate_mb else { return Duration::ZERO };
-        let mut paid_at = self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
-        *paid_at = paid_at.max(now.checked_sub(BURST).unwrap_or(now)) + Duration::from_secs(bytes) / (1 << 20) / rate.get();
-        paid_at.saturating_duration_since(now)
+        let mut ready_at = self.ready_at.lock().unwrap_or_else(PoisonError::into_inner);
+        *ready_at = ready_at.max(now.checked_sub(BURST).unwrap_or(now)) + Duration::from_secs(bytes) / (1 << 20) / rate.get();
+        ready_at.saturating_duration_since(now)
     }
 
     /// Pauses as long as the rate requires after `bytes`.

@@ -4,74 +4,76 @@
 //! numbers imply the rest.
 //!
 //! ```text
-//!   the line        0-1-1 … 0-1-104 │ 0-2-105 … 0-2-110 │ 0-3-111 …
-//!   a copy of it                                └ holds all before, and says only 0-2-110
+//!   the lineage     0-1-1 … 0-1-104 │ 0-2-105 … 0-2-110 │ 0-3-111 …
+//!   a clone                                     └ has all earlier transactions, but reports only 0-2-110
 //! ```
 
 use regent_core::position::{MariadbGtids, Position};
 
 use crate::binlog::Gtid;
 
-/// Whether whoever is at `held` has everything up to `goal`, if both lie on the one line of what counted.
+/// Whether `position` includes everything up to `goal`. Both must be on the same lineage.
 #[must_use]
-pub fn has(held: &Position, goal: &Position) -> bool {
-    let (Position::Mariadb(held), Position::Mariadb(goal)) = (held, goal) else { return held.contains(goal) };
-    let heads = held.heads();
+pub fn has_reached(position: &Position, goal: &Position) -> bool {
+    let (Position::Mariadb(position), Position::Mariadb(goal)) = (position, goal) else { return position.contains(goal) };
+    let heads = position.heads();
     let reached = |(domain, (number, server))| {
-        heads.get(&domain).is_some_and(|(own, by)| *own > number || (*own == number && *by == server))
+        heads.get(&domain).is_some_and(|(newest, origin)| *newest > number || (*newest == number && *origin == server))
     };
     goal.heads().into_iter().all(reached)
 }
 
-/// Whether `held` lies on the line, which goes on from it and has come to `line`: no transaction is among it that never counted.
-pub(crate) fn is_on(held: &Position, line: &Position) -> bool {
-    let (Position::Mariadb(held), Position::Mariadb(line)) = (held, line) else { return line.contains(held) };
-    // Whoever has written since the log begins is known to it.
-    held.heads().into_iter().all(|(domain, (number, server))| line.newest_of(domain, server) >= number)
+/// Whether `position` has no discarded transactions. `lineage` is a later position of the archive.
+pub(crate) fn is_on_lineage(position: &Position, lineage: &Position) -> bool {
+    let (Position::Mariadb(position), Position::Mariadb(lineage)) = (position, lineage) else {
+        return lineage.contains(position);
+    };
+    // The lineage lists every server that has written since the archive started.
+    position.heads().into_iter().all(|(domain, (number, server))| lineage.newest_of(domain, server) >= number)
 }
 
-/// Whether a transaction that an older epoch has stored counted, if the next one began at `began`.
-pub(crate) fn counts(gtid: &Gtid, began: &Position) -> bool {
-    match (gtid, began) {
-        (Gtid::Mariadb { domain, server, sequence }, Position::Mariadb(began)) => is_known(began, *domain, *server, *sequence),
-        (gtid, began) => gtid.is_in(began),
+/// Whether a transaction that an older epoch archived survived into the next epoch, which started at `start`.
+pub(crate) fn survived(gtid: &Gtid, start: &Position) -> bool {
+    match (gtid, start) {
+        (Gtid::Mariadb { domain, server, sequence }, Position::Mariadb(start)) => includes(start, *domain, *server, *sequence),
+        (gtid, start) => gtid.is_in(start),
     }
 }
 
-/// A server that was copied knows nothing of who wrote long before.
-fn is_known(state: &MariadbGtids, domain: u32, server: u32, sequence: u64) -> bool {
+/// A cloned server's GTID state omits the servers that wrote long before the clone.
+fn includes(state: &MariadbGtids, domain: u32, server: u32, sequence: u64) -> bool {
     match state.newest_of(domain, server) {
         0 => state.heads().get(&domain).is_some_and(|(newest, _)| sequence < *newest),
         newest => sequence <= newest,
     }
 }
 
-/// As much of `position` as lies on the history of `began`.
-pub(crate) fn up_to(position: &Position, began: &Position) -> Position {
-    match (position, began) {
-        (Position::Postgres(mine), Position::Postgres(theirs)) => {
-            let fork = if mine.timeline == theirs.timeline {
-                theirs.lsn
+/// The part of `position` that is in the history of `start`.
+pub(crate) fn common_prefix(position: &Position, start: &Position) -> Position {
+    match (position, start) {
+        (Position::Postgres(old), Position::Postgres(new)) => {
+            let fork = if old.timeline == new.timeline {
+                new.lsn
             } else {
-                theirs.ancestors.iter().find(|(timeline, _)| *timeline == mine.timeline).map_or(mine.lsn, |(_, fork)| *fork)
+                new.ancestors.iter().find(|(timeline, _)| *timeline == old.timeline).map_or(old.lsn, |(_, fork)| *fork)
             };
-            let mut common = mine.clone();
+            let mut common = old.clone();
             common.lsn = common.lsn.min(fork);
             Position::Postgres(common)
         }
-        (Position::Mariadb(mine), Position::Mariadb(theirs)) => {
+        (Position::Mariadb(old), Position::Mariadb(new)) => {
             let mut common = MariadbGtids::default();
-            for (domain, server, sequence) in mine.origins() {
-                let known = theirs.newest_of(domain, server);
+            for (domain, server, sequence) in old.origins() {
+                let known = new.newest_of(domain, server);
                 if known > 0 {
                     common.insert(domain, server, sequence.min(known));
-                } else if is_known(theirs, domain, server, sequence) {
+                } else if includes(new, domain, server, sequence) {
                     common.insert(domain, server, sequence);
                 }
             }
             Position::Mariadb(common)
         }
-        _ => position.without_errant(began, &[]),
+        _ => position.without_errant(start, &[]),
     }
 }
 
@@ -84,26 +86,26 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_mariadb_holds_what_other_servers_wrote_before_it() {
-        assert!(has(&at("0-2-110"), &at("0-1-104,0-2-110")));
-        assert!(!has(&at("0-2-110"), &at("0-1-104,0-2-111")));
-        assert!(!has(&at("0-1-105"), &at("0-1-104,0-2-105")), "another transaction of that number");
-        assert!(!has(&at("0-2-110"), &at("0-2-110,7-1-1")));
+    fn mariadb_clone_includes_earlier_writes_of_other_servers() {
+        assert!(has_reached(&at("0-2-110"), &at("0-1-104,0-2-110")));
+        assert!(!has_reached(&at("0-2-110"), &at("0-1-104,0-2-111")));
+        assert!(!has_reached(&at("0-1-105"), &at("0-1-104,0-2-105")), "another transaction of that number");
+        assert!(!has_reached(&at("0-2-110"), &at("0-2-110,7-1-1")));
     }
 
     #[test]
-    fn a_copy_with_a_transaction_that_never_counted_is_not_on_the_line() {
-        let line = at("0-1-104,0-2-110");
-        assert!(is_on(&at("0-1-104"), &line) && is_on(&at("0-2-107"), &line));
-        assert!(!is_on(&at("0-1-105"), &line));
+    fn position_with_a_discarded_transaction_is_off_the_lineage() {
+        let lineage = at("0-1-104,0-2-110");
+        assert!(is_on_lineage(&at("0-1-104"), &lineage) && is_on_lineage(&at("0-2-107"), &lineage));
+        assert!(!is_on_lineage(&at("0-1-105"), &lineage));
     }
 
     #[test]
-    fn a_primary_that_was_copied_late_makes_nothing_of_older_ones_void() {
-        let began = at("0-2-115");
+    fn recently_cloned_primary_keeps_transactions_of_older_primaries() {
+        let start = at("0-2-115");
         let gtid = |server, sequence| Gtid::Mariadb { domain: 0, server, sequence };
-        assert!(counts(&gtid(1, 90), &began) && counts(&gtid(2, 115), &began) && !counts(&gtid(2, 116), &began));
-        assert_eq!(up_to(&at("0-1-104,0-2-117"), &began), at("0-1-104,0-2-115"));
-        assert_eq!(up_to(&at("0-1-105"), &at("0-1-104,0-2-120")), at("0-1-104"));
+        assert!(survived(&gtid(1, 90), &start) && survived(&gtid(2, 115), &start) && !survived(&gtid(2, 116), &start));
+        assert_eq!(common_prefix(&at("0-1-104,0-2-117"), &start), at("0-1-104,0-2-115"));
+        assert_eq!(common_prefix(&at("0-1-105"), &at("0-1-104,0-2-120")), at("0-1-104"));
     }
 }

@@ -12,18 +12,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 
-/// Bytes of files in one part.
-pub(crate) const SIZE: u64 = 16 << 20;
-/// Most things in one part, however small they are.
-const ITEMS: usize = 4096;
-/// Zeros of this length are left out of the file.
-const HOLE: usize = 64 << 10;
-static ZEROS: [u8; HOLE] = [0; HOLE];
+/// File bytes per part.
+pub(crate) const PART_SIZE: u64 = 16 << 20;
+/// The most items in one part, however small they are.
+const ITEMS_MAX: usize = 4096;
+/// A run of zeros of this length becomes a hole in a sparse file.
+const HOLE_SIZE: usize = 64 << 10;
+static ZEROS: [u8; HOLE_SIZE] = [0; HOLE_SIZE];
 /// Root may create these files, so a repository cannot make them set-user-ID or world-writable.
 pub(crate) const FILE_MODES: u32 = 0o775;
 const DIRECTORY_MODES: u32 = 0o2775;
 
-/// Something in the directory, or a piece of it.
+/// A directory entry, or a byte range of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Item {
     Folder { path: PathBuf, mode: u32 },
@@ -44,57 +44,57 @@ impl Item {
     /// Nothing in a repository may write outside the target directory.
     pub(crate) fn check(&self) -> Result<(), String> {
         match self {
-            Self::Link { path, to } if leads_out(to) => Err(format!("{} links to {}", path.display(), to.display())),
+            Self::Link { path, to } if escapes_root(to) => Err(format!("{} links to {}", path.display(), to.display())),
             _ if self.path().components().all(|part| matches!(part, Component::Normal(_))) => Ok(()),
             _ => Err(format!("it names {}", self.path().display())),
         }
     }
 }
 
-/// What is in a directory, in parts.
+/// Lists a directory tree and divides it into parts.
 pub(crate) fn plan(root: &Path) -> Result<Vec<Vec<Item>>, Error> {
     let mut parts = vec![Vec::new()];
-    let mut room = SIZE;
-    let mut put = |item: Item, bytes: u64| {
-        if room < bytes || parts.last().is_some_and(|part| part.len() >= ITEMS) {
+    let mut free_space = PART_SIZE;
+    let mut add = |item: Item, bytes: u64| {
+        if free_space < bytes || parts.last().is_some_and(|part| part.len() >= ITEMS_MAX) {
             parts.push(Vec::new());
-            room = SIZE;
+            free_space = PART_SIZE;
         }
-        room -= bytes;
+        free_space -= bytes;
         parts.last_mut().expect("there is one").push(item);
     };
-    let mut folders = vec![PathBuf::new()];
-    while let Some(folder) = folders.pop() {
-        let here = root.join(&folder);
-        let listed = fs::read_dir(&here).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-        let mut entries = listed.map_err(Error::local("read", &here))?;
+    let mut dirs = vec![PathBuf::new()];
+    while let Some(dir) = dirs.pop() {
+        let dir_path = root.join(&dir);
+        let listed = fs::read_dir(&dir_path).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        let mut entries = listed.map_err(Error::local("read", &dir_path))?;
         entries.sort_by_key(fs::DirEntry::file_name);
         for entry in entries {
-            let (path, full) = (folder.join(entry.file_name()), entry.path());
-            let about = entry.metadata().map_err(Error::local("read", &full))?;
-            let mode = about.permissions().mode() & 0o7777;
+            let (path, full) = (dir.join(entry.file_name()), entry.path());
+            let meta = entry.metadata().map_err(Error::local("read", &full))?;
+            let mode = meta.permissions().mode() & 0o7777;
             if path.to_str().is_none() {
                 return Err(Error::Invalid(format!(
                     "the name of {} is not valid UTF-8, so it cannot be backed up: rename it",
                     full.display()
                 )));
             }
-            if about.is_dir() {
-                put(Item::Folder { path: path.clone(), mode }, 0);
-                folders.push(path);
-            } else if about.is_symlink() {
+            if meta.is_dir() {
+                add(Item::Folder { path: path.clone(), mode }, 0);
+                dirs.push(path);
+            } else if meta.is_symlink() {
                 let to = fs::read_link(&full).map_err(Error::local("read", &full))?;
-                if leads_out(&to) {
-                    let why = "links outside the data directory, so its target would not be in the backup";
-                    return Err(Error::Invalid(format!("{} {why}: move it into the directory", full.display())));
+                if escapes_root(&to) {
+                    let reason = "links outside the data directory, so its target would not be in the backup";
+                    return Err(Error::Invalid(format!("{} {reason}: move it into the directory", full.display())));
                 }
-                put(Item::Link { path, to }, 0);
-            } else if about.is_file() {
-                let size = about.len();
+                add(Item::Link { path, to }, 0);
+            } else if meta.is_file() {
+                let size = meta.len();
                 let mut offset = 0;
                 loop {
-                    let bytes = (size - offset).min(SIZE);
-                    put(Item::File { path: path.clone(), mode, size, offset, bytes }, bytes);
+                    let bytes = (size - offset).min(PART_SIZE);
+                    add(Item::File { path: path.clone(), mode, size, offset, bytes }, bytes);
                     offset += bytes;
                     if offset == size {
                         break;
@@ -106,8 +106,8 @@ pub(crate) fn plan(root: &Path) -> Result<Vec<Vec<Item>>, Error> {
     Ok(parts)
 }
 
-/// Whether a link of a data directory leads out of it.
-fn leads_out(to: &Path) -> bool {
+/// Whether a symbolic link points outside the data directory.
+fn escapes_root(to: &Path) -> bool {
     to.components().any(|part| !matches!(part, Component::Normal(_) | Component::CurDir))
 }
 
@@ -120,20 +120,20 @@ pub(crate) fn read(root: &Path, items: &[Item]) -> Result<Vec<u8>, Error> {
     part.extend_from_slice(&list);
     for item in items {
         let Item::File { path, offset, bytes, .. } = item else { continue };
-        let (full, begun) = (root.join(path), part.len());
-        part.resize(begun + usize::try_from(*bytes).unwrap_or(0), 0);
-        let read = fs::open(&full).and_then(|file| file.read_exact_at(&mut part[begun..], *offset));
+        let (full, start) = (root.join(path), part.len());
+        part.resize(start + usize::try_from(*bytes).unwrap_or(0), 0);
+        let read = fs::open(&full).and_then(|file| file.read_exact_at(&mut part[start..], *offset));
         read.map_err(Error::local("read the whole of", &full))?;
     }
     Ok(part)
 }
 
-/// Bytes of files.
+/// The total file bytes of the items.
 pub(crate) fn size(items: &[Item]) -> u64 {
     items.iter().map(|item| if let Item::File { bytes, .. } = item { *bytes } else { 0 }).sum()
 }
 
-/// Brings one part back, in any order with the others. How many bytes of files it had.
+/// Restores one part, and returns its number of file bytes. Parts can be restored in any order.
 pub(crate) fn write(root: &Path, name: &str, part: &[u8]) -> Result<u64, Error> {
     let mut rest = part;
     let mut length = [0; 4];
@@ -147,30 +147,31 @@ pub(crate) fn write(root: &Path, name: &str, part: &[u8]) -> Result<u64, Error> 
 /// Creates the items of the object `name`. `rest` has the bytes of their files.
 pub(crate) fn create(root: &Path, name: &str, items: &[Item], mut rest: &[u8]) -> Result<(), Error> {
     for item in items {
-        item.check().map_err(|why| Error::damaged(name, why))?;
+        item.check().map_err(|reason| Error::damaged(name, reason))?;
         let full = root.join(item.path());
-        if let Some(folder) = full.parent() {
-            fs::create_dir_all(folder).map_err(Error::local("make", folder))?;
+        if let Some(dir) = full.parent() {
+            fs::create_dir_all(dir).map_err(Error::local("make", dir))?;
         }
         match item {
             Item::Folder { mode, .. } => {
-                let made = fs::create_dir_all_with_mode(&full, 0o700);
-                made.and_then(|()| fs::set_permissions(&full, PermissionsExt::from_mode(mode & DIRECTORY_MODES)))
+                let created = fs::create_dir_all_with_mode(&full, 0o700);
+                created
+                    .and_then(|()| fs::set_permissions(&full, PermissionsExt::from_mode(mode & DIRECTORY_MODES)))
                     .map_err(Error::local("make", &full))?;
             }
             Item::Link { to, .. } => fs::symlink(to, &full).map_err(Error::local("make", &full))?,
             Item::File { mode, size, offset, bytes, .. } => {
-                let some = usize::try_from(*bytes).ok().filter(|bytes| *bytes <= rest.len());
-                let (own, others) = rest.split_at(some.ok_or_else(|| Error::damaged(name, "it is truncated"))?);
+                let len = usize::try_from(*bytes).ok().filter(|bytes| *bytes <= rest.len());
+                let (data, others) = rest.split_at(len.ok_or_else(|| Error::damaged(name, "it is truncated"))?);
                 rest = others;
-                put(&full, *mode, *size, *offset, own).map_err(Error::local("write", &full))?;
+                write_file(&full, *mode, *size, *offset, data).map_err(Error::local("write", &full))?;
             }
         }
     }
     Ok(())
 }
 
-fn put(path: &Path, mode: u32, size: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
+fn write_file(path: &Path, mode: u32, size: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
     let mut options = OpenOptions::new();
     let file = options
         .write(true)
@@ -186,15 +187,15 @@ fn put(path: &Path, mode: u32, size: u64, offset: u64, bytes: &[u8]) -> io::Resu
 
 /// Writes into a range that was never written, and leaves long runs of zeros as holes.
 pub(crate) fn write_sparse(file: &File, mut offset: u64, bytes: &[u8]) -> io::Result<()> {
-    for some in bytes.chunks(HOLE) {
-        if *some != ZEROS[..some.len()] {
-            file.write_all_at(some, offset)?;
+    for chunk in bytes.chunks(HOLE_SIZE) {
+        if *chunk != ZEROS[..chunk.len()] {
+            file.write_all_at(chunk, offset)?;
         }
-        offset += some.len() as u64;
+        offset += chunk.len() as u64;
     }
-    if let Some(length) = NonZeroU64::new(bytes.len() as u64).filter(|_| bytes.len() > HOLE) {
-        // The disk begins with these while the next ones are unpacked, not at the sync in the end. It is advice only.
-        let _unheard = rustix::fs::fadvise(file, offset - length.get(), Some(length), rustix::fs::Advice::DontNeed);
+    if let Some(length) = NonZeroU64::new(bytes.len() as u64).filter(|_| bytes.len() > HOLE_SIZE) {
+        // Starts writeback while the next parts are unpacked, instead of at the final sync. It is only a hint.
+        let _ignored = rustix::fs::fadvise(file, offset - length.get(), Some(length), rustix::fs::Advice::DontNeed);
     }
     Ok(())
 }
@@ -204,9 +205,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_comes_back_as_it_was_whatever_the_order_of_its_parts() {
+    fn directory_round_trips_with_parts_in_any_order() {
         let (from, to) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
-        let large: Vec<u8> = (0..SIZE + 70_000).map(|number| u8::try_from(number % 251).expect("small")).collect();
+        let large: Vec<u8> = (0..PART_SIZE + 70_000).map(|number| u8::try_from(number % 251).expect("small")).collect();
         std::fs::create_dir_all(from.path().join("a/empty")).expect("made");
         std::fs::write(from.path().join("a/large"), &large).expect("written");
         std::fs::write(from.path().join("nothing"), "").expect("written");
@@ -214,7 +215,7 @@ mod tests {
         std::os::unix::fs::symlink("large", from.path().join("a/link")).expect("linked");
         std::fs::set_permissions(from.path().join("a"), PermissionsExt::from_mode(0o750)).expect("a mode");
         let parts = plan(from.path()).expect("planned");
-        assert!(parts.len() > 1 && parts.iter().all(|part| size(part) <= SIZE));
+        assert!(parts.len() > 1 && parts.iter().all(|part| size(part) <= PART_SIZE));
         for part in parts.iter().rev() {
             write(to.path(), "part", &read(from.path(), part).expect("read")).expect("written");
         }
@@ -225,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_writes_nothing_elsewhere_and_a_link_out_of_the_directory_is_refused() {
+    fn paths_and_links_outside_the_directory_are_rejected() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = |path: &str| Item::File { path: path.into(), mode: 0o600, size: 0, offset: 0, bytes: 0 };
         let link = |to: &str| Item::Link { path: "pg_wal".into(), to: to.into() };

@@ -1,8 +1,8 @@
 //! Puts archived WAL or binlog where the server looks for it during replay. Blocks.
 //!
 //! ```text
-//!   PostgreSQL   pg_wal/000000050000000000000007 …     the server's own place; a history that is missing is written again
-//!   MySQL, MariaDB   relay.000001, relay.000002 …      as if a primary had sent it: the applier takes it from there
+//!   PostgreSQL       pg_wal/000000050000000000000007 …   missing timeline history files are recreated
+//!   MySQL, MariaDB   relay.000001, relay.000002 …        relay logs for the applier, as if a primary had sent them
 //! ```
 
 use std::io;
@@ -13,46 +13,35 @@ use regent_core::position::{Lsn, Position, WalPosition};
 use regent_engine::temporary::Handover;
 use regent_sys::fs::{self, File, OpenOptions};
 
+pub use crate::compat::replay::*;
 use crate::error::Error;
-use crate::place::Log;
+use crate::history::Log;
 
-/// Where a segment says how large segments are (`XLogLongPageHeaderData`).
+/// Offset of the segment size in `XLogLongPageHeaderData`.
 const SEGMENT_SIZE_AT: u64 = 32;
 /// Segments have 1 MiB to 1 GiB.
 const SEGMENT_SIZES: std::ops::RangeInclusive<u64> = 1 << 20..=1 << 30;
-/// The cluster's identity and its predecessor's, and MySQL's of one server.
-const OWNERS: [&str; 3] = [".regent-cluster", ".regent-predecessor", "auto.cnf"];
+/// The files with the cluster ID, its predecessor's ID, and MySQL's server UUID.
+const IDENTITY_FILES: [&str; 3] = [".regent-cluster", ".regent-predecessor", "auto.cnf"];
 /// Base name of the relay logs.
 const RELAY_LOG: &str = "relay";
 
 /// Moves the files of `log` to where a server on `data` applies them.
-///
-/// # Errors
-///
-/// A file cannot be moved or written.
-pub fn lay(log: &Log, data: &Path) -> Result<(), Error> {
+pub fn install(log: &Log, data: &Path) -> Result<(), Error> {
     prepare(log, data).map(drop)
 }
 
-/// As [`lay`]. Returns what the log says about the handover.
-///
-/// # Errors
-///
-/// A file cannot be moved or written.
+/// Like [`install`], and returns the status of the scheduled events that the binlog changes.
 pub fn prepare(log: &Log, data: &Path) -> Result<Handover, Error> {
     match &log.reaches {
-        Position::Postgres(reaches) => lay_wal(log, reaches, &data.join("pg_wal")).map(|()| Handover::default()),
-        Position::Mysql(_) | Position::Mariadb(_) => lay_relay_logs(log, data),
+        Position::Postgres(end) => install_wal(log, end, &data.join("pg_wal")).map(|()| Handover::default()),
+        Position::Mysql(_) | Position::Mariadb(_) => install_relay_logs(log, data),
     }
 }
 
-/// Removes by what a server, or its supervisor, knows again whose data these are: they begin a life of their own.
-///
-/// # Errors
-///
-/// A file cannot be removed.
-pub fn forget_owner(data: &Path) -> Result<(), Error> {
-    for name in OWNERS {
+/// Removes the files that tie the data to a cluster or server, so that it starts a new incarnation.
+pub fn remove_identity(data: &Path) -> Result<(), Error> {
+    for name in IDENTITY_FILES {
         let path = data.join(name);
         match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(Error::local("remove", &path)(error)),
@@ -62,47 +51,43 @@ pub fn forget_owner(data: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Gives everything in `folder` to whom the folder belongs.
-///
-/// # Errors
-///
-/// This process may not.
-pub fn give(folder: &Path) -> Result<(), Error> {
-    let about = fs::metadata(folder).map_err(Error::local("inspect", folder))?;
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).map_err(Error::local("read", &folder))? {
-            let entry = entry.map_err(Error::local("read", &folder))?;
+/// Recursively sets the owner of everything in `dir` to the owner of `dir`.
+pub fn inherit_owner(dir: &Path) -> Result<(), Error> {
+    let owner = fs::metadata(dir).map_err(Error::local("inspect", dir))?;
+    let mut dirs = vec![dir.to_owned()];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(&dir).map_err(Error::local("read", &dir))? {
+            let entry = entry.map_err(Error::local("read", &dir))?;
             let path = entry.path();
             let meta = entry.metadata().map_err(Error::local("inspect", &path))?;
-            if (meta.uid(), meta.gid()) != (about.uid(), about.gid()) {
-                fs::lchown(&path, Some(about.uid()), Some(about.gid())).map_err(Error::local("change the owner of", &path))?;
+            if (meta.uid(), meta.gid()) != (owner.uid(), owner.gid()) {
+                fs::lchown(&path, Some(owner.uid()), Some(owner.gid())).map_err(Error::local("change the owner of", &path))?;
             }
             if meta.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             }
         }
     }
     Ok(())
 }
 
-fn lay_wal(log: &Log, reaches: &WalPosition, wal: &Path) -> Result<(), Error> {
+fn install_wal(log: &Log, end: &WalPosition, wal: &Path) -> Result<(), Error> {
     for file in &log.files {
         let Some(name) = file.file_name().and_then(|name| name.to_str()) else { continue };
         if is_segment(name) {
-            // The server reads whole segments; what was never written reads as zeros, and ends the log.
-            fill_up(file).map_err(Error::local("fill up", file))?;
+            // The server reads whole segments. The padding reads as zeros, which end the WAL.
+            pad_segment(file).map_err(Error::local("fill up", file))?;
         } else if !name.ends_with(".history") {
             continue;
         }
         let target = wal.join(name);
         fs::rename(file, &target).map_err(Error::local("move the log to", &target))?;
     }
-    let timelines = reaches.ancestors.iter().map(|(timeline, _)| *timeline).chain([reaches.timeline]);
-    for (place, timeline) in timelines.enumerate().filter(|(_, timeline)| *timeline > 1) {
+    let timelines = end.ancestors.iter().map(|(timeline, _)| *timeline).chain([end.timeline]);
+    for (depth, timeline) in timelines.enumerate().filter(|(_, timeline)| *timeline > 1) {
         let history = wal.join(format!("{timeline:08X}.history"));
         if !history.exists() {
-            fs::write(&history, history_of(&reaches.ancestors[..place])).map_err(Error::local("write", &history))?;
+            fs::write(&history, history_of(&end.ancestors[..depth])).map_err(Error::local("write", &history))?;
         }
     }
     Ok(())
@@ -116,7 +101,7 @@ fn is_segment(name: &str) -> bool {
     name.len() == 24 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-fn fill_up(segment: &Path) -> io::Result<()> {
+fn pad_segment(segment: &Path) -> io::Result<()> {
     let file: File = OpenOptions::new().read(true).write(true).open(segment)?;
     let mut size = [0; 4];
     file.read_exact_at(&mut size, SEGMENT_SIZE_AT)?;
@@ -127,7 +112,7 @@ fn fill_up(segment: &Path) -> io::Result<()> {
     file.set_len(size)
 }
 
-fn lay_relay_logs(log: &Log, data: &Path) -> Result<Handover, Error> {
+fn install_relay_logs(log: &Log, data: &Path) -> Result<Handover, Error> {
     let (mut index, mut handover) = (String::new(), Handover::default());
     for (number, file) in log.files.iter().enumerate() {
         let name = format!("{RELAY_LOG}.{:06}", number + 1);
@@ -146,19 +131,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn segments_are_whole_again_and_the_timeline_that_the_log_ends_on_has_its_history() {
+    fn segments_are_padded_and_missing_timeline_histories_are_written() {
         let dir = tempfile::tempdir().expect("a directory");
         let (log, wal) = (dir.path().join("log"), dir.path().join("data/pg_wal"));
         fs::create_dir_all(&log).expect("made");
         fs::create_dir_all(&wal).expect("made");
-        let mut begins = vec![7; 100];
-        begins[32..36].copy_from_slice(&(4_u32 << 20).to_le_bytes());
+        let mut header = vec![7; 100];
+        header[32..36].copy_from_slice(&(4_u32 << 20).to_le_bytes());
         let names = ["000000050000000000000007", "00000004.history"];
-        names.iter().for_each(|name| fs::write(log.join(name), &begins).expect("written"));
+        names.iter().for_each(|name| fs::write(log.join(name), &header).expect("written"));
         let reaches =
             WalPosition { timeline: 6, lsn: Lsn(0x1C0_0064), ancestors: vec![(4, Lsn(0x180_0010)), (5, Lsn(0x1C0_0010))] };
         let files = names.map(|name| log.join(name)).to_vec();
-        lay(&Log { is_coarse: false, files, reaches: Position::Postgres(reaches) }, &dir.path().join("data")).expect("laid");
+        install(&Log { is_coarse: false, files, reaches: Position::Postgres(reaches) }, &dir.path().join("data")).expect("laid");
         assert_eq!(fs::metadata(wal.join(names[0])).expect("there").len(), 4 << 20);
         assert_eq!(fs::metadata(wal.join(names[1])).expect("there").len(), 100);
         let history = |name: &str| fs::read_to_string(wal.join(name)).expect("written");

@@ -2,43 +2,43 @@
 
 use std::time::Duration;
 
+pub use crate::compat::restore::*;
 use regent_core::position::Position;
 
-/// Bytes a second that a copy brings at least, and a replay applies; only for an estimate.
-const COPIED: u64 = 100 << 20;
-const APPLIED: u64 = 20 << 20;
-/// Two starts of a server, and its stop.
-const STARTS: Duration = Duration::from_secs(10);
+/// Minimum download and replay rates in bytes per second, for estimates only.
+const COPY_RATE: u64 = 100 << 20;
+const REPLAY_RATE: u64 = 20 << 20;
+/// Two server starts and a shutdown.
+const STARTUP_TIME: Duration = Duration::from_secs(10);
 
-/// Whether a server holds exactly what the store says that the database held at the instant that was asked for: `all` of the log
-/// ([`crate::Log::reaches`]), and nothing more.
+/// Checks that a restored server is exactly at the `expected` position of the recovery target ([`crate::Log::reaches`]).
 ///
 /// # Errors
 ///
-/// What is missing or too much, for people: then the restore has failed, whatever the tools said.
-pub fn judge(all: &Position, held: &Position) -> Result<(), String> {
-    let (all, held) = (newest(all), newest(held));
-    if !held.contains(&all) {
-        let missing = held.missing_from(&all).map(|amount| format!(" ({amount} {})", unit(&all))).unwrap_or_default();
-        return Err(format!("the server is at {held}, but the backups have more{missing}: up to {all}"));
+/// A message about missing or extra transactions. The restore has then failed, even if its tools reported success.
+pub fn check_position(expected: &Position, actual: &Position) -> Result<(), String> {
+    let (expected, actual) = (normalize(expected), normalize(actual));
+    if !actual.contains(&expected) {
+        let missing = actual.missing_from(&expected).map(|amount| format!(" ({amount} {})", unit(&expected))).unwrap_or_default();
+        return Err(format!("the server is at {actual}, but the backups have more{missing}: up to {expected}"));
     }
-    // What a server of PostgreSQL counts as its end may lie a few empty bytes behind that of the last record.
-    if !matches!(all, Position::Postgres(_)) && !all.contains(&held) {
-        return Err(format!("the server is at {held}, which is past the recovery target: {all}"));
+    // PostgreSQL may report an end a few padding bytes after the last record.
+    if !matches!(expected, Position::Postgres(_)) && !expected.contains(&actual) {
+        return Err(format!("the server is at {actual}, which is past the recovery target: {expected}"));
     }
     Ok(())
 }
 
-/// MariaDB's servers remember the newest transaction of each domain, and the archive that of each server, too.
-fn newest(position: &Position) -> Position {
+/// A MariaDB server reports the newest transaction per domain, while the archive also tracks it per server.
+fn normalize(position: &Position) -> Position {
     let Position::Mariadb(gtids) = position else { return position.clone() };
     gtids.newest_per_domain().parse().map_or_else(|_| position.clone(), Position::Mariadb)
 }
 
-/// About how long a restore takes: `bytes` of the base, `log` bytes behind it.
+/// Estimates the duration of a restore.
 #[must_use]
-pub fn estimate(bytes: u64, log: u64) -> Duration {
-    Duration::from_secs((bytes + log) / COPIED + log / APPLIED) + STARTS
+pub fn estimate(base_bytes: u64, log_bytes: u64) -> Duration {
+    Duration::from_secs((base_bytes + log_bytes) / COPY_RATE + log_bytes / REPLAY_RATE) + STARTUP_TIME
 }
 
 fn unit(position: &Position) -> &'static str {
@@ -50,12 +50,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replay_that_ended_without_an_error_and_without_the_rows_has_failed() {
+    fn restore_fails_unless_it_reaches_the_exact_position() {
         let at = |text: &str| Position::Mariadb(text.parse().expect("GTIDs"));
-        let judged = |held: &str| judge(&at("0-1-5,0-2-9"), &at(held));
-        assert_eq!(judged("0-2-9"), Ok(()));
-        assert!(judged("0-2-8").is_err_and(|why| why.contains("(1 transactions): up to 0-2-9")));
-        assert!(judged("0-1-9").is_err(), "another transaction of that number");
-        assert!(judged("0-2-10").is_err_and(|why| why.contains("past the recovery target")));
+        let check = |actual: &str| check_position(&at("0-1-5,0-2-9"), &at(actual));
+        assert_eq!(check("0-2-9"), Ok(()));
+        assert!(check("0-2-8").is_err_and(|error| error.contains("(1 transactions): up to 0-2-9")));
+        assert!(check("0-1-9").is_err(), "another transaction of that number");
+        assert!(check("0-2-10").is_err_and(|error| error.contains("past the recovery target")));
     }
 }

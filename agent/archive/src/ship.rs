@@ -1,8 +1,8 @@
 //! Archives the primary's WAL or binlog continuously.
 //!
 //! ```text
-//!   epoch 4 stored ▪▪▪▪▪▪│▪ (never counted)
-//!                        └ epoch 5 goes on from here, out of the new primary's own log: it has everything that it ever received
+//!   epoch 4 stored ▪▪▪▪▪▪│▪ (discarded by the failover)
+//!                        └ epoch 5 continues from the new primary's own log, which has everything that it received
 //! ```
 //!
 //! After a failed upload nothing further is read, so memory stays constant during a repository outage. The backlog stays in the
@@ -22,31 +22,30 @@ use regent_core::position::Position;
 
 use crate::error::Error;
 use crate::fork::Promotion;
-use crate::layout::{Began, Extent, Piece, Reign};
-use crate::place::envelope::Envelope;
-use crate::place::{Place, blocking};
-use crate::tail::{Failed, Fresh, Tail};
+use crate::history::envelope::Envelope;
+use crate::history::{BackupHistory, blocking};
+use crate::layout::{EpochId, EpochStart, Extent, Piece};
+use crate::tail::{Batch, Tail, TailError};
 use crate::write_times::{self, Sampler};
 
-/// Bytes of one piece, before they are compressed.
-const SIZE: usize = 16 << 20;
-/// How often it is written down that nothing was written.
-const IDLE: Duration = Duration::from_secs(60);
-/// Pieces whose headers are put together.
-const INDEXED: usize = 256;
+/// Uncompressed bytes per piece.
+const PIECE_SIZE: usize = 16 << 20;
+/// How often an empty piece records that nothing was written.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+const PIECES_PER_INDEX: usize = 256;
 
-/// What the agent says of the server beside it, while that serves.
+/// What the local agent reports about its server while that is the primary.
 #[derive(Clone, Debug)]
-pub struct Serving {
-    /// Its appointment.
-    pub reign: Reign,
-    /// Its name.
+pub struct PrimaryInfo {
+    /// Its epoch.
+    pub reign: EpochId,
+    /// The member name.
     pub member: String,
-    /// What it holds durably.
+    /// Its durable position.
     pub held: Position,
-    /// When the agent was asked: whatever had been acknowledged by then is held.
+    /// When the agent was polled. The position includes every write acknowledged by then.
     pub asked: Timestamp,
-    /// Who was appointed in which epoch, as far as it is known.
+    /// The member that was promoted in each epoch, where known.
     pub appointed: BTreeMap<Epoch, String>,
     /// The cluster's promotions, as far as its Raft state remembers them.
     pub promotions: Vec<Promotion>,
@@ -56,94 +55,91 @@ pub struct Serving {
     pub archived: Option<Timestamp>,
 }
 
-impl Serving {
-    fn promotion(&self, reign: Reign) -> Option<Promotion> {
-        self.promotions.iter().copied().find(|promotion| promotion.reign == reign)
+impl PrimaryInfo {
+    fn promotion(&self, epoch: EpochId) -> Option<Promotion> {
+        self.promotions.iter().copied().find(|promotion| promotion.epoch_id == epoch)
     }
 }
 
-/// What a round has done.
+/// The result of one archiving round.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Shipped {
-    /// All of this is in the store.
+    /// The archived position.
     pub reaches: Position,
-    /// Whatever was acknowledged before is in the store.
+    /// Every write acknowledged before this time is archived.
     pub complete: Timestamp,
-    /// Bytes that were stored.
+    /// Bytes uploaded.
     pub stored: u64,
-    /// Objects that were stored.
+    /// Objects uploaded.
     pub pieces: u64,
-    /// The log begins anew: a new base is needed.
+    /// The archive restarted after a gap, so a new base backup is needed.
     pub gap: bool,
 }
 
-/// Stores the log of one server, while that is primary.
+/// Archives the WAL or binlog of one server while it is the primary.
 #[derive(Debug)]
 pub struct Shipper {
-    place: Place,
+    history: BackupHistory,
     data: PathBuf,
-    run: Option<Run>,
-    /// Of the binlog, in this epoch.
-    sampler: Option<(Reign, Sampler)>,
-    /// The log has begun anew, and no round has said so yet: one that fails afterwards says nothing.
-    gap: bool,
+    run: Option<EpochRun>,
+    /// Samples binlog write times in this epoch.
+    sampler: Option<(EpochId, Sampler)>,
+    /// A gap that no round has reported yet. It is kept here because a failed round reports nothing.
+    has_gap: bool,
 }
 
-/// An epoch that is being stored.
+/// The archiving state of one epoch.
 #[derive(Debug)]
-struct Run {
-    reign: Reign,
+struct EpochRun {
+    epoch: EpochId,
     next: u64,
     tail: Tail,
-    /// For the next piece.
+    /// [`Piece::after`] for the next piece.
     after: Option<Position>,
     /// The newest bytes that were read.
     last: Option<Extent>,
     complete: Timestamp,
-    /// Made, and perhaps stored.
-    waits: Option<(Piece, Bytes)>,
-    /// Stored, and in no index.
-    loose: Vec<Piece>,
-    began: Option<Began>,
-    /// What the previous piece reaches.
-    reached: Option<Position>,
+    /// Encoded, but its upload is not confirmed.
+    pending: Option<(Piece, Bytes)>,
+    /// Uploaded, but not yet in an index.
+    unindexed: Vec<Piece>,
+    epoch_start: Option<EpochStart>,
+    /// The end position of the previous piece.
+    previous_end: Option<Position>,
     /// This process stored the previous piece, so no earlier process can have stored the next.
     has_stored: bool,
 }
 
-// === impl Shipper ===
-
 impl Shipper {
-    /// For the server on `data`.
+    /// `data` is the server's data directory.
     #[must_use]
-    pub fn new(place: Place, data: PathBuf) -> Self {
-        Self { place, data, run: None, sampler: None, gap: false }
+    pub fn new(history: BackupHistory, data: PathBuf) -> Self {
+        Self { history, data, run: None, sampler: None, has_gap: false }
     }
 
-    /// Stores everything that is new. What was not done because of an error is done by the next round.
-    ///
-    /// # Errors
-    ///
-    /// The store refuses or is away, or the log cannot be read.
-    pub async fn round(&mut self, serving: &Serving) -> Result<Shipped, Error> {
-        let sampler = self.sampler(serving)?;
-        let mut run = match self.run.take().filter(|run| run.reign == serving.reign) {
+    /// Archives everything new. After an error, the next round continues the work.
+    pub async fn round(&mut self, primary: &PrimaryInfo) -> Result<Shipped, Error> {
+        let sampler = self.sampler(primary)?;
+        let mut run = match self.run.take().filter(|run| run.epoch == primary.reign) {
             Some(run) => run,
-            None => self.begin(serving).await?,
+            None => self.begin(primary).await?,
         };
-        let mut shipped = Shipped { reaches: serving.held.clone(), complete: run.complete, stored: 0, pieces: 0, gap: false };
-        let mut overtaken = false;
+        let mut shipped = Shipped { reaches: primary.held.clone(), complete: run.complete, stored: 0, pieces: 0, gap: false };
+        let mut has_resynced = false;
         loop {
-            if let Some((piece, object)) = &run.waits {
-                let mut put = self.place.put_piece(piece, object.clone()).await;
+            if let Some((piece, object)) = &run.pending {
+                let mut put = self.history.put_piece(piece, object.clone()).await;
                 if let Err(Error::Taken { name, .. }) = &put {
-                    let theirs = self.place.find_header(piece.reign, piece.number).await?;
-                    if theirs.is_some_and(|theirs| run.has_stored || !begin::may_be_retry(piece, &theirs)) {
-                        put =
-                            Err(foreign::forked(serving, run.last_stored(), format!("another copy of the cluster wrote {name}")));
-                    } else if !std::mem::replace(&mut overtaken, true) {
-                        // The previous archiver had begun to store this when it died: what it has stored counts.
-                        run = self.begin(serving).await?;
+                    let existing = self.history.find_header(piece.reign, piece.number).await?;
+                    if existing.is_some_and(|existing| run.has_stored || !begin::may_be_retry(piece, &existing)) {
+                        put = Err(foreign::fork_error(
+                            primary,
+                            run.last_stored(),
+                            format!("another copy of the cluster wrote {name}"),
+                        ));
+                    } else if !std::mem::replace(&mut has_resynced, true) {
+                        // The previous archiver died during this upload. Its piece is valid, so continue after it.
+                        run = self.begin(primary).await?;
                         continue;
                     }
                 }
@@ -153,48 +149,48 @@ impl Shipper {
                 }
                 shipped.stored += object.len() as u64;
                 shipped.pieces += 1;
-                self.gap |= piece.after.is_some();
+                self.has_gap |= piece.after.is_some();
                 run.complete = piece.complete;
                 (run.next, run.has_stored) = (piece.number + 1, true);
-                run.loose.extend(run.waits.take().map(|(piece, _)| piece));
-                self.index(&mut run).await;
+                run.unindexed.extend(run.pending.take().map(|(piece, _)| piece));
+                self.write_index(&mut run).await;
             }
-            let (held, data) = (serving.held.clone(), self.data.clone());
-            let read = blocking(move || run.read(&data, &held).map(|fresh| (run, fresh)));
-            let fresh;
-            // After an error the next round begins where the store ends.
-            (run, fresh) = read.await?;
-            let is_idle = fresh.bytes.is_empty() && run.after.is_none();
-            if is_idle && (run.last.is_none() || since(run.complete, serving.asked) < IDLE) {
-                shipped.complete = serving.asked.max(run.complete);
-                shipped.gap = std::mem::take(&mut self.gap);
+            let (position, data) = (primary.held.clone(), self.data.clone());
+            let read = blocking(move || run.read(&data, &position).map(|batch| (run, batch)));
+            let batch;
+            // After an error, the next round starts at the end of the archive.
+            (run, batch) = read.await?;
+            let is_idle = batch.bytes.is_empty() && run.after.is_none();
+            if is_idle && (run.last.is_none() || elapsed(run.complete, primary.asked) < IDLE_INTERVAL) {
+                shipped.complete = primary.asked.max(run.complete);
+                shipped.gap = std::mem::take(&mut self.has_gap);
                 self.run = Some(run);
                 return Ok(shipped);
             }
-            let (piece, envelope, bytes) = run.next_piece(fresh, serving.asked);
+            let (piece, envelope, bytes) = run.next_piece(batch, primary.asked);
             let bytes = with_write_times(bytes, sampler.clone(), piece.extents.clone()).await?;
-            run.waits = Some(self.place.seal_piece(piece, envelope, bytes).await?);
+            run.pending = Some(self.history.seal_piece(piece, envelope, bytes).await?);
         }
     }
 
     /// PostgreSQL needs none: its commit records carry the server's own clock.
-    fn sampler(&mut self, serving: &Serving) -> Result<Option<Sampler>, Error> {
-        self.sampler.take_if(|(reign, _)| *reign != serving.reign);
-        if self.sampler.is_none() && !matches!(serving.held, Position::Postgres(_)) {
+    fn sampler(&mut self, primary: &PrimaryInfo) -> Result<Option<Sampler>, Error> {
+        self.sampler.take_if(|(epoch, _)| *epoch != primary.reign);
+        if self.sampler.is_none() && !matches!(primary.held, Position::Postgres(_)) {
             self.sampler =
-                Some((serving.reign, Sampler::start(&self.data).map_err(Error::local("watch the binlog in", &self.data))?));
+                Some((primary.reign, Sampler::start(&self.data).map_err(Error::local("watch the binlog in", &self.data))?));
         }
         Ok(self.sampler.as_ref().map(|(_, sampler)| sampler.clone()))
     }
 
-    /// An index is a help, and can be made later.
-    async fn index(&self, run: &mut Run) {
-        if run.loose.len() < INDEXED {
+    /// An index is only an optimization, so a failed upload is retried later.
+    async fn write_index(&self, run: &mut EpochRun) {
+        if run.unindexed.len() < PIECES_PER_INDEX {
             return;
         }
         // A retry writes the same range, because the first upload may have arrived.
-        match self.place.store_index(&run.loose[..INDEXED]).await {
-            Ok(()) => drop(run.loose.drain(..INDEXED)),
+        match self.history.store_index(&run.unindexed[..PIECES_PER_INDEX]).await {
+            Ok(()) => drop(run.unindexed.drain(..PIECES_PER_INDEX)),
             Err(error) => tracing::debug!(%error, "Postponed writing the archive index"),
         }
     }
@@ -210,73 +206,71 @@ async fn with_write_times(mut bytes: Vec<u8>, sampler: Option<Sampler>, extents:
     .await
 }
 
-fn unreadable(failed: Failed) -> Error {
-    match failed {
-        Failed::Other(error) => error,
-        Failed::Gone(what) => Error::Invalid(format!("there is no log to archive: {what} is missing")),
+fn read_error(failure: TailError) -> Error {
+    match failure {
+        TailError::Other(error) => error,
+        TailError::Purged(file) => Error::Invalid(format!("there is no log to archive: {file} is missing")),
     }
 }
 
-fn since(then: Timestamp, now: Timestamp) -> Duration {
+fn elapsed(then: Timestamp, now: Timestamp) -> Duration {
     Duration::try_from(now.duration_since(then)).unwrap_or_default()
 }
 
-// === impl Run ===
-
-impl Run {
-    fn new(reign: Reign, next: u64, tail: Tail, after: Option<Position>, complete: Timestamp) -> Self {
+impl EpochRun {
+    fn new(epoch: EpochId, next: u64, tail: Tail, after: Option<Position>, complete: Timestamp) -> Self {
         Self {
-            reign,
+            epoch,
             next,
             tail,
             after,
             last: None,
             complete,
-            waits: None,
-            loose: Vec::new(),
-            began: None,
-            reached: None,
+            pending: None,
+            unindexed: Vec::new(),
+            epoch_start: None,
+            previous_end: None,
             has_stored: false,
         }
     }
 
-    fn last_stored(&self) -> Option<(Reign, u64)> {
-        if self.next > 1 { Some((self.reign, self.next - 1)) } else { self.began.as_ref()?.follows }
+    fn last_stored(&self) -> Option<(EpochId, u64)> {
+        if self.next > 1 { Some((self.epoch, self.next - 1)) } else { self.epoch_start.as_ref()?.follows }
     }
 
     /// Blocks.
-    fn read(&mut self, data: &Path, held: &Position) -> Result<Fresh, Error> {
-        match self.tail.read(held, SIZE) {
-            Err(Failed::Gone(what)) => {
+    fn read(&mut self, data: &Path, position: &Position) -> Result<Batch, Error> {
+        match self.tail.read(position, PIECE_SIZE) {
+            Err(TailError::Purged(what)) => {
                 tracing::warn!(what, "The server removed WAL or binlog before it was archived: a new base backup is needed");
-                let begins = Tail::begin(data, None, held).map_err(unreadable)?;
-                (self.tail, self.after) = (begins.tail, begins.after);
-                self.tail.read(held, SIZE).map_err(unreadable)
+                let start = Tail::begin(data, None, position).map_err(read_error)?;
+                (self.tail, self.after) = (start.tail, start.after);
+                self.tail.read(position, PIECE_SIZE).map_err(read_error)
             }
-            fresh => fresh.map_err(unreadable),
+            batch => batch.map_err(read_error),
         }
     }
 
-    fn next_piece(&mut self, fresh: Fresh, asked: Timestamp) -> (Piece, Envelope, Vec<u8>) {
-        let last = fresh.extents.iter().rfind(|extent| !extent.file.ends_with(".history")).cloned();
+    fn next_piece(&mut self, batch: Batch, polled_at: Timestamp) -> (Piece, Envelope, Vec<u8>) {
+        let last = batch.extents.iter().rfind(|extent| !extent.file.ends_with(".history")).cloned();
         self.last = last.or_else(|| self.last.take());
         let idle = self.last.iter().map(|last| Extent { file: last.file.clone(), offset: last.offset + last.bytes, bytes: 0 });
         let piece = Piece {
-            reign: self.reign,
+            reign: self.epoch,
             number: self.next,
-            extents: if fresh.extents.is_empty() { idle.collect() } else { fresh.extents },
-            starts: self.reached.replace(fresh.reaches.clone()).filter(|_| self.after.is_none()).map(Box::new),
-            reaches: fresh.reaches,
-            // Of a part of what is new, nothing more can be said than before.
-            complete: if fresh.more { self.complete } else { asked.max(self.complete) },
-            behind_s: u32::try_from(since(asked, self.complete).as_secs()).unwrap_or(u32::MAX),
+            extents: if batch.extents.is_empty() { idle.collect() } else { batch.extents },
+            previous_end: self.previous_end.replace(batch.end.clone()).filter(|_| self.after.is_none()).map(Box::new),
+            reaches: batch.end,
+            // A partial batch does not advance the time up to which the archive is complete.
+            complete: if batch.has_more { self.complete } else { polled_at.max(self.complete) },
+            behind_s: u32::try_from(elapsed(polled_at, self.complete).as_secs()).unwrap_or(u32::MAX),
             after: self.after.take(),
-            ended: fresh.ended,
-            last: fresh.last,
+            ended: batch.xid_ranges,
+            last: batch.last_txn,
             stored: 0,
-            standalone: fresh.standalone,
+            standalone: batch.standalone,
         };
-        let began = self.began.clone().filter(|_| self.next == 1);
-        (piece, Envelope { body: None, file_header: hex::encode(fresh.file_header), began }, fresh.bytes)
+        let epoch_start = self.epoch_start.clone().filter(|_| self.next == 1);
+        (piece, Envelope { body: None, file_header: hex::encode(batch.file_header), epoch_start }, batch.bytes)
     }
 }

@@ -1,4 +1,4 @@
-//! The summary of an archive: a few piece headers that stand for thousands. Pure.
+//! The summary of an archive: a few piece headers that represent thousands. Pure.
 //!
 //! ```text
 //!   indexes  [1-256] [257-512] … [1793-2048] │ [2049-2304] …       eight make a block
@@ -6,8 +6,8 @@
 //!                         └ a base backup              └ a gap, or a clock that was set back
 //! ```
 //!
-//! Positions and times only grow across omitted pieces, so a search can tell from their neighbours whether it needs them.
-//! The summary is a cache: a block counts only while the repository lists exactly the objects that it was made from.
+//! Positions and times only grow across omitted pieces, so a search can tell from their neighbours whether it needs them. The
+//! summary is a cache: a block is valid only while the repository lists exactly the objects that it was built from.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -15,13 +15,13 @@ use std::ops::RangeInclusive;
 use regent_core::position::Position;
 use serde::{Deserialize, Serialize};
 
-use crate::layout::{Piece, Reign};
-use crate::lineage::has;
-use crate::retention::PAUSE;
+use crate::layout::{EpochId, Piece};
+use crate::lineage::has_reached;
+use crate::retention::MIN_PAUSE;
 
 /// The size of a block, in indexes or in pieces without an index.
-const INDEXES: usize = 8;
-const UNINDEXED: usize = 256;
+const BLOCK_INDEXES: usize = 8;
+const BLOCK_PIECES: usize = 256;
 /// Ranges of transaction IDs in a block. More than one is needed for wraparound and for long transactions.
 const ID_RANGES: usize = 8;
 
@@ -39,14 +39,16 @@ pub(crate) struct Source {
 /// The summary of consecutive sources of one epoch.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Block {
-    pub(crate) reign: Reign,
+    #[serde(rename = "reign")]
+    pub(crate) epoch: EpochId,
     pub(crate) sources: Vec<Source>,
     /// The kept headers, without [`Piece::ended`]. Empty until the sources are read.
     pub(crate) kept: Vec<Piece>,
     /// By the number of the kept piece that follows them.
     pub(crate) omitted: BTreeMap<u64, Omitted>,
     /// PostgreSQL: a superset of the transactions that ended here.
-    ended: Vec<(u32, u32)>,
+    #[serde(rename = "ended")]
+    xid_ranges: Vec<(u32, u32)>,
 }
 
 /// The pieces between two kept ones.
@@ -65,34 +67,34 @@ pub(crate) struct Omitted {
 pub(crate) fn index_sources(indexes: &[(u64, u64, u64)]) -> Vec<Source> {
     let mut sources: Vec<Source> = Vec::new();
     for &(first, to, bytes) in indexes {
-        let known = sources.last().map_or(0, |source| source.to);
-        if known > 0 && first > known + 1 {
+        let covered = sources.last().map_or(0, |source| source.to);
+        if covered > 0 && first > covered + 1 {
             // An index was deleted. Reading it fails, and its pieces are then read one by one.
-            sources.push(Source { from: known + 1, to: first - 1, index: Some(known + 1), bytes: 0 });
+            sources.push(Source { from: covered + 1, to: first - 1, index: Some(covered + 1), bytes: 0 });
         }
-        if to > known {
-            sources.push(Source { from: first.max(known + 1), to, index: Some(first), bytes });
+        if to > covered {
+            sources.push(Source { from: first.max(covered + 1), to, index: Some(first), bytes });
         }
     }
     sources
 }
 
 /// Divides the listed sources into blocks. It takes those of `summary` that are still valid, and leaves the others unread.
-pub(crate) fn blocks(listed: &[(Reign, Vec<Source>)], summary: Vec<Block>) -> Vec<Block> {
-    let mut known: BTreeMap<(Reign, Source), Block> =
-        summary.into_iter().filter_map(|block| Some(((block.reign, *block.sources.first()?), block))).collect();
+pub(crate) fn blocks(listed: &[(EpochId, Vec<Source>)], summary: Vec<Block>) -> Vec<Block> {
+    let mut known: BTreeMap<(EpochId, Source), Block> =
+        summary.into_iter().filter_map(|block| Some(((block.epoch, *block.sources.first()?), block))).collect();
     let mut blocks: Vec<Block> = Vec::new();
-    for (reign, sources) in listed {
+    for (epoch, sources) in listed {
         let mut rest = sources.as_slice();
         while let Some(&source) = rest.first() {
-            if let Some(block) = known.remove(&(*reign, source)).filter(|block| rest.starts_with(&block.sources)) {
+            if let Some(block) = known.remove(&(*epoch, source)).filter(|block| rest.starts_with(&block.sources)) {
                 rest = &rest[block.sources.len()..];
                 blocks.push(block);
                 continue;
             }
-            match blocks.last_mut().filter(|block| block.reign == *reign && block.has_room_for(source)) {
+            match blocks.last_mut().filter(|block| block.epoch == *epoch && block.has_room_for(source)) {
                 Some(block) => block.sources.push(source),
-                None => blocks.push(Block { reign: *reign, sources: vec![source], ..Block::default() }),
+                None => blocks.push(Block { epoch: *epoch, sources: vec![source], ..Block::default() }),
             }
             rest = &rest[1..];
         }
@@ -102,25 +104,25 @@ pub(crate) fn blocks(listed: &[(Reign, Vec<Source>)], summary: Vec<Block>) -> Ve
 
 impl Block {
     fn has_room_for(&self, source: Source) -> bool {
-        let most = if source.index.is_some() { INDEXES } else { UNINDEXED };
-        self.kept.is_empty() && self.sources.len() < most && self.sources[0].index.is_some() == source.index.is_some()
+        let capacity = if source.index.is_some() { BLOCK_INDEXES } else { BLOCK_PIECES };
+        self.kept.is_empty() && self.sources.len() < capacity && self.sources[0].index.is_some() == source.index.is_some()
     }
 
     /// Summarizes all `pieces` of the block. It keeps what it kept before, and the numbers that are `pinned`.
     pub(crate) fn summarize(&mut self, pieces: &[Piece], pinned: impl Fn(u64) -> bool) {
         let steady: Vec<bool> = pieces.windows(2).map(|pair| is_steady(&pair[0], &pair[1])).collect();
-        let (mut kept, mut omitted, mut since) = (Vec::new(), BTreeMap::new(), None::<Omitted>);
-        for (place, piece) in pieces.iter().enumerate() {
-            let is_inner = place > 0 && steady[place - 1] && steady.get(place) == Some(&true);
+        let (mut kept, mut omitted, mut run) = (Vec::new(), BTreeMap::new(), None::<Omitted>);
+        for (index, piece) in pieces.iter().enumerate() {
+            let is_inner = index > 0 && steady[index - 1] && steady.get(index) == Some(&true);
             if is_inner && !pinned(piece.number) && find(&self.kept, piece.number).is_none() {
-                since.get_or_insert_default().add(piece);
+                run.get_or_insert_default().add(piece);
             } else {
-                omitted.extend(since.take().map(|since| (piece.number, since)));
+                omitted.extend(run.take().map(|run| (piece.number, run)));
                 kept.push(Piece { ended: Vec::new(), ..piece.clone() });
             }
         }
         (self.kept, self.omitted) = (kept, omitted);
-        self.ended = cover(pieces.iter().flat_map(|piece| cover(piece.ended.clone())).collect());
+        self.xid_ranges = merge_ranges(pieces.iter().flat_map(|piece| merge_ranges(piece.ended.clone())).collect());
     }
 
     /// False if a header could not be read. It may be readable again later, so such a block is not stored.
@@ -134,21 +136,21 @@ impl Block {
 
     /// Whether these are the pieces that it summarizes.
     pub(crate) fn matches(&self, pieces: &[Piece]) -> bool {
-        let is_there = |kept: &Piece| find(pieces, kept.number).is_some_and(|piece| piece.complete == kept.complete);
-        pieces.len() == self.pieces() && self.kept.iter().all(is_there)
+        let is_present = |kept: &Piece| find(pieces, kept.number).is_some_and(|piece| piece.complete == kept.complete);
+        pieces.len() == self.pieces() && self.kept.iter().all(is_present)
     }
 
     pub(crate) fn overlaps(&self, numbers: &RangeInclusive<u64>) -> bool {
         self.sources.iter().any(|source| source.from <= *numbers.end() && *numbers.start() <= source.to)
     }
 
-    pub(crate) fn omits(&self, (reign, number): (Reign, u64)) -> bool {
+    pub(crate) fn omits(&self, (epoch, number): (EpochId, u64)) -> bool {
         let is_within = |(next, omitted): (&u64, &Omitted)| (1..=omitted.pieces as u64).contains(&(next - number));
-        self.reign == reign && self.omitted.range(number..).next().is_some_and(is_within)
+        self.epoch == epoch && self.omitted.range(number..).next().is_some_and(is_within)
     }
 
-    pub(crate) fn may_have_ended(&self, id: u32) -> bool {
-        self.ended.iter().any(|(first, last)| (*first..=*last).contains(&id))
+    pub(crate) fn may_contain_xid(&self, id: u32) -> bool {
+        self.xid_ranges.iter().any(|(first, last)| (*first..=*last).contains(&id))
     }
 }
 
@@ -163,7 +165,7 @@ impl Omitted {
         }
     }
 
-    pub(crate) fn may_begin(&self, file: &str) -> bool {
+    pub(crate) fn may_start_file(&self, file: &str) -> bool {
         self.files.as_ref().is_some_and(|(lowest, highest)| (lowest.as_str()..=highest.as_str()).contains(&file))
     }
 }
@@ -175,23 +177,23 @@ fn find(pieces: &[Piece], number: u64) -> Option<&Piece> {
 /// Whether `next` merely continues `piece`. Otherwise both are kept.
 fn is_steady(piece: &Piece, next: &Piece) -> bool {
     let clock_advances = match (piece.behind_s, next.behind_s) {
-        (0, 0) => piece.complete <= next.complete && next.complete.duration_since(piece.complete) <= PAUSE,
+        (0, 0) => piece.complete <= next.complete && next.complete.duration_since(piece.complete) <= MIN_PAUSE,
         // A clock that was set back can take months to catch up.
         (before, now) => piece.complete == next.complete && (1..=before).contains(&now),
     };
     let follows = next.number == piece.number + 1 && next.after.is_none() && !piece.extents.is_empty();
-    follows && clock_advances && grows(&piece.reaches, &next.reaches)
+    follows && clock_advances && is_monotonic(&piece.reaches, &next.reaches)
 }
 
 /// Whether `to` is at or beyond `from`, by every comparison that the catalogue makes.
-pub(crate) fn grows(from: &Position, to: &Position) -> bool {
+pub(crate) fn is_monotonic(from: &Position, to: &Position) -> bool {
     let (Position::Mariadb(old), Position::Mariadb(new)) = (from, to) else { return to.contains(from) };
     // A failover can remove a server from positions. That must show at both ends of omitted pieces.
-    old.origins().count() == new.origins().count() && to.contains(from) && has(to, from)
+    old.origins().count() == new.origins().count() && to.contains(from) && has_reached(to, from)
 }
 
 /// At most [`ID_RANGES`] ranges that contain all of these. Only the widest holes stay.
-fn cover(mut ranges: Vec<(u32, u32)>) -> Vec<(u32, u32)> {
+fn merge_ranges(mut ranges: Vec<(u32, u32)>) -> Vec<(u32, u32)> {
     ranges.sort_unstable();
     let mut hole = 1_u32;
     loop {

@@ -5,7 +5,7 @@
 //!                                          └ sent ┘           └ sent ┘
 //! ```
 
-mod binary;
+mod binlog_files;
 mod segments;
 
 use std::io;
@@ -18,92 +18,89 @@ use regent_core::position::Position;
 use crate::error::Error;
 use crate::layout::Extent;
 
-/// New bytes of a log.
+/// Newly read WAL or binlog bytes.
 #[derive(Debug)]
-pub(crate) struct Fresh {
+pub(crate) struct Batch {
     pub(crate) extents: Vec<Extent>,
     pub(crate) bytes: Vec<u8>,
-    /// What is held by whoever has these and all before.
-    pub(crate) reaches: Position,
+    /// The position after these bytes.
+    pub(crate) end: Position,
     /// See [`crate::Piece::ended`].
-    pub(crate) ended: Vec<(u32, u32)>,
+    pub(crate) xid_ranges: Vec<(u32, u32)>,
     /// See [`crate::Piece::last`].
-    pub(crate) last: Option<(String, Timestamp)>,
+    pub(crate) last_txn: Option<(String, Timestamp)>,
     /// See [`crate::Piece::standalone`].
     pub(crate) standalone: bool,
     /// The header events of the binlog file that these bytes continue, if they are standalone.
     pub(crate) file_header: Vec<u8>,
-    /// The buffer was full: there is more.
-    pub(crate) more: bool,
+    /// The buffer filled up before the end of the log.
+    pub(crate) has_more: bool,
 }
 
-/// Where the reading begins, in a new epoch.
-pub(crate) struct Begins {
+/// Where reading starts in a new epoch.
+pub(crate) struct TailStart {
     pub(crate) tail: Tail,
-    /// Set where something is missing between the store and here; see [`crate::Piece::after`].
+    /// Set if there is a gap between the archive and this point; see [`crate::Piece::after`].
     pub(crate) after: Option<Position>,
 }
 
-/// A place in the log.
+/// A read cursor in the WAL or binlog.
 #[derive(Debug)]
 pub(crate) enum Tail {
-    Binary(Box<binary::Tail>),
-    Segments(Box<segments::Tail>),
+    Binlog(Box<binlog_files::Tail>),
+    Wal(Box<segments::Tail>),
 }
 
-/// Reading has failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failed {
-    /// The server has removed what would come next.
+pub(crate) enum TailError {
+    /// The server has removed the next file.
     #[error("{0} is gone")]
-    Gone(String),
+    Purged(String),
     #[error(transparent)]
     Other(#[from] Error),
 }
 
-// === impl Tail ===
-
 impl Tail {
-    /// Behind what is `stored`, on a server that holds `held`; where that is not possible, or nothing is stored, at the end.
-    pub(crate) fn begin(data: &Path, stored: Option<&Position>, held: &Position) -> Result<Begins, Failed> {
-        match held {
-            Position::Postgres(held) => segments::Tail::begin(data, stored, held),
-            held => binary::Tail::begin(data, engine(held), stored, held),
+    /// Starts after `archived` on a server at `durable`. If that is impossible or nothing is archived, starts at the end.
+    pub(crate) fn begin(data: &Path, archived: Option<&Position>, durable: &Position) -> Result<TailStart, TailError> {
+        match durable {
+            Position::Postgres(durable) => segments::Tail::begin(data, archived, durable),
+            durable => binlog_files::Tail::begin(data, engine(durable), archived, durable),
         }
     }
 
-    /// Behind the last extent of this very epoch.
-    pub(crate) fn resume(data: &Path, last: &Extent, reaches: &Position, held: &Position) -> Result<Self, Failed> {
-        match held {
-            Position::Postgres(held) => segments::Tail::resume(data, last, held).map(Box::new).map(Self::Segments),
-            held => binary::Tail::resume(data, engine(held), last, reaches).map(Box::new).map(Self::Binary),
+    /// Continues after the last archived extent of the current epoch.
+    pub(crate) fn resume(data: &Path, last: &Extent, archived: &Position, durable: &Position) -> Result<Self, TailError> {
+        match durable {
+            Position::Postgres(durable) => segments::Tail::resume(data, last, durable).map(Box::new).map(Self::Wal),
+            durable => binlog_files::Tail::resume(data, engine(durable), last, archived).map(Box::new).map(Self::Binlog),
         }
     }
 
-    /// What is new and held, at most about `most` bytes.
-    pub(crate) fn read(&mut self, held: &Position, most: usize) -> Result<Fresh, Failed> {
-        match (self, held) {
-            (Self::Binary(tail), held) => tail.read(held, most),
-            (Self::Segments(tail), Position::Postgres(held)) => tail.read(held, most),
-            (Self::Segments(_), _) => Err(Error::Invalid("the position is from another engine".to_owned()).into()),
+    /// Reads new bytes up to the position `durable`, about `max_len` at most.
+    pub(crate) fn read(&mut self, durable: &Position, max_len: usize) -> Result<Batch, TailError> {
+        match (self, durable) {
+            (Self::Binlog(tail), durable) => tail.read(durable, max_len),
+            (Self::Wal(tail), Position::Postgres(durable)) => tail.read(durable, max_len),
+            (Self::Wal(_), _) => Err(Error::Invalid("the position is from another engine".to_owned()).into()),
         }
     }
 }
 
-/// Which of these transactions the binary logs of a server have, with the same times.
-pub(crate) fn known(data: &Path, among: &[(String, Timestamp)]) -> Result<Vec<bool>, Failed> {
-    binary::known(data, among)
+/// For each candidate transaction, whether the server's binlogs have it with the same commit time.
+pub(crate) fn find_in_binlogs(data: &Path, candidates: &[(String, Timestamp)]) -> Result<Vec<bool>, TailError> {
+    binlog_files::find_in_binlogs(data, candidates)
 }
 
 fn engine(position: &Position) -> EngineKind {
     if matches!(position, Position::Mariadb(_)) { EngineKind::Mariadb } else { EngineKind::Mysql }
 }
 
-/// A file that is not there was removed by the server.
-fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Failed {
+/// A missing file was purged by the server.
+fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> TailError {
     let path: PathBuf = path.to_owned();
     move |error| match error.kind() {
-        io::ErrorKind::NotFound => Failed::Gone(path.display().to_string()),
-        _ => Failed::Other(Error::local(what, &path)(error)),
+        io::ErrorKind::NotFound => TailError::Purged(path.display().to_string()),
+        _ => TailError::Other(Error::local(action, &path)(error)),
     }
 }

@@ -1,184 +1,180 @@
 //! Where transactions end in the WAL of PostgreSQL. Pure.
 //!
 //! ```text
-//!   page 8 KiB: header (24 bytes; 40 at a segment's beginning) | rest of the record before | record | record | begin of one …
-//!   record: length (4), transaction (4), previous (8), info (1), kind (1), …; each begins at a multiple of 8
+//!   page 8 KiB: header (24 bytes; 40 at a segment's start) | rest of the previous record | record | start of a record …
+//!   record: length (4), XID (4), previous LSN (8), info (1), resource manager (1), …; each starts at a multiple of 8
 //! ```
 
 use jiff::Timestamp;
 
 const PAGE: u64 = 8192;
-const SHORT: u64 = 24;
-const LONG: u64 = 40;
-const RECORD: u64 = 24;
-/// Bytes of a record that are looked at.
-const LOOKED: usize = 64;
+const SHORT_HEADER: u64 = 24;
+const LONG_HEADER: u64 = 40;
+const RECORD_HEADER: u64 = 24;
+/// Bytes at the start of a record that are decoded.
+const RECORD_PREFIX_LEN: usize = 64;
 /// Seconds from 1970 to 2000, from which PostgreSQL counts.
-const EPOCH: i64 = 946_684_800;
+const PG_EPOCH_S: i64 = 946_684_800;
 
-/// The page begins with the rest of a record.
-const GOES_ON: u16 = 1;
-/// The record before was never finished.
-const OVERWRITES: u16 = 8;
+/// Page flag: the page starts with the rest of a record.
+const IS_CONTRECORD: u16 = 1;
+/// Page flag: the previous record was never finished.
+const OVERWRITE_CONTRECORD: u16 = 8;
 
-/// The end of a transaction.
+/// A commit or abort record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Ends {
-    pub(crate) id: u32,
-    /// When, by the server's clock.
+pub(crate) struct TxnEnd {
+    pub(crate) xid: u32,
+    /// The commit or abort time, by the server's clock.
     pub(crate) at: Timestamp,
-    /// Whether it was committed.
-    pub(crate) commits: bool,
-    /// Where the record begins.
-    pub(crate) from: u64,
+    pub(crate) is_commit: bool,
+    /// The start of the record.
+    pub(crate) lsn: u64,
 }
 
-/// Gets the LSN and the first bytes of each whole record, and returns whether to go on.
+/// Gets the LSN and the first bytes of each complete record, and returns whether to continue.
 pub(crate) type Visitor<'a> = dyn FnMut(u64, &[u8]) -> bool + 'a;
 
-/// Why a walk has ended.
+/// Why a scan stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
-    /// There are no more bytes.
-    Bytes,
-    /// Before a record that is not wanted, or where nothing was written.
+    EndOfInput,
+    /// Before a rejected record, or at the end of the written WAL.
     End,
 }
 
-/// Goes through the log, however it is cut into buffers.
+/// Scans WAL incrementally. Buffer boundaries do not affect the result.
 #[derive(Clone, Debug)]
-pub(crate) struct Walk {
-    /// Size of a segment.
-    segment: u64,
-    /// Of the next byte.
+pub(crate) struct Scanner {
+    segment_size: u64,
+    /// LSN of the next byte.
     lsn: u64,
-    /// Bytes that came, and were too few to go on.
-    carried: Vec<u8>,
-    /// Left of the record that is being passed.
-    rest: u64,
-    /// Its first bytes; `None` for one whose beginning was not seen.
+    /// Input that was too short to process.
+    pending: Vec<u8>,
+    /// Unread bytes of the current record.
+    remaining: u64,
+    /// The LSN and first bytes of the current record. `None` if the scan started inside it.
     head: Option<(u64, Vec<u8>)>,
-    /// Behind the last whole record.
-    whole: u64,
-    /// Up to here nothing was written: the segment was left early.
-    empty: u64,
+    /// The end of the last complete record.
+    end_lsn: u64,
+    /// The end of the unused rest of a segment after a WAL switch.
+    skip_until: u64,
 }
 
-// === impl Walk ===
-
-impl Walk {
+impl Scanner {
     /// `from` is where a segment begins.
-    pub(crate) fn new(segment: u64, from: u64) -> Self {
-        Self { segment, lsn: from, carried: Vec::new(), rest: 0, head: None, whole: from, empty: 0 }
+    pub(crate) fn new(segment_size: u64, from: u64) -> Self {
+        Self { segment_size, lsn: from, pending: Vec::new(), remaining: 0, head: None, end_lsn: from, skip_until: 0 }
     }
 
-    /// Behind the last whole record.
-    pub(crate) fn whole(&self) -> u64 {
-        self.whole
+    /// The end of the last complete record.
+    pub(crate) fn end_lsn(&self) -> u64 {
+        self.end_lsn
     }
 
-    /// Passes `bytes`, which follow what was given before. It ends before a transaction's end that `wanted` refuses.
-    pub(crate) fn pass(&mut self, bytes: &[u8], wanted: &mut dyn FnMut(&Ends) -> bool) -> Stop {
-        self.visit(bytes, &mut |from, head| ends(from, head).is_none_or(|ends| wanted(&ends)))
+    /// Scans the next `bytes`. Stops before the first commit or abort record that `accept` rejects.
+    pub(crate) fn scan(&mut self, bytes: &[u8], accept: &mut dyn FnMut(&TxnEnd) -> bool) -> Stop {
+        self.visit(bytes, &mut |from, head| txn_end(from, head).is_none_or(|txn| accept(&txn)))
     }
 
-    /// Like [`Walk::pass`], for records of every kind.
-    pub(crate) fn visit(&mut self, bytes: &[u8], wanted: &mut Visitor<'_>) -> Stop {
-        let mut all = std::mem::take(&mut self.carried);
-        all.extend_from_slice(bytes);
+    /// Like [`Scanner::scan`], for records of every kind.
+    pub(crate) fn visit(&mut self, bytes: &[u8], accept: &mut Visitor<'_>) -> Stop {
+        let mut buffer = std::mem::take(&mut self.pending);
+        buffer.extend_from_slice(bytes);
         let mut at = 0;
         loop {
-            let left = &all[at..];
-            match self.step(left, wanted) {
+            let input = &buffer[at..];
+            match self.step(input, accept) {
                 Ok(0) => {
-                    self.carried = left.to_vec();
-                    return Stop::Bytes;
+                    self.pending = input.to_vec();
+                    return Stop::EndOfInput;
                 }
-                Ok(passed) => {
-                    at += passed;
-                    self.lsn += passed as u64;
+                Ok(consumed) => {
+                    at += consumed;
+                    self.lsn += consumed as u64;
                 }
                 Err(stop) => return stop,
             }
         }
     }
 
-    /// Passes one thing; 0 where more bytes are needed.
-    fn step(&mut self, left: &[u8], wanted: &mut Visitor<'_>) -> Result<usize, Stop> {
-        if self.lsn < self.empty {
-            return Ok(left.len().min(usize::try_from(self.empty - self.lsn).unwrap_or(usize::MAX)));
+    /// Consumes a page header, padding or a record fragment. Returns its length, or 0 if more input is needed.
+    fn step(&mut self, input: &[u8], accept: &mut Visitor<'_>) -> Result<usize, Stop> {
+        if self.lsn < self.skip_until {
+            return Ok(input.len().min(usize::try_from(self.skip_until - self.lsn).unwrap_or(usize::MAX)));
         }
         let in_page = self.lsn % PAGE;
         if in_page == 0 {
-            return self.page(left);
+            return self.page_header(input);
         }
-        let room = usize::try_from(PAGE - in_page).unwrap_or(0);
-        if self.rest > 0 {
-            let some = room.min(left.len()).min(usize::try_from(self.rest).unwrap_or(usize::MAX));
+        let space = usize::try_from(PAGE - in_page).unwrap_or(0);
+        if self.remaining > 0 {
+            let count = space.min(input.len()).min(usize::try_from(self.remaining).unwrap_or(usize::MAX));
             if let Some((_, head)) = &mut self.head {
-                head.extend_from_slice(&left[..some.min(LOOKED - head.len().min(LOOKED))]);
+                head.extend_from_slice(&input[..count.min(RECORD_PREFIX_LEN - head.len().min(RECORD_PREFIX_LEN))]);
             }
-            self.rest -= some as u64;
-            if self.rest == 0 && some > 0 {
-                return self.end(some, wanted);
+            self.remaining -= count as u64;
+            if self.remaining == 0 && count > 0 {
+                return self.finish_record(count, accept);
             }
-            return Ok(some);
+            return Ok(count);
         }
-        let gap = usize::try_from(self.lsn.next_multiple_of(8) - self.lsn).unwrap_or(0);
-        if gap > 0 {
-            return Ok(if left.len() >= gap { gap } else { 0 });
+        let padding = usize::try_from(self.lsn.next_multiple_of(8) - self.lsn).unwrap_or(0);
+        if padding > 0 {
+            return Ok(if input.len() >= padding { padding } else { 0 });
         }
-        let Some(length) = left.get(..4) else { return Ok(0) };
+        let Some(length) = input.get(..4) else { return Ok(0) };
         let length = u64::from(u32::from_le_bytes([length[0], length[1], length[2], length[3]]));
-        if length < RECORD {
+        if length < RECORD_HEADER {
             return Err(Stop::End);
         }
-        (self.rest, self.head) = (length, Some((self.lsn, Vec::with_capacity(LOOKED))));
-        // Nothing is passed yet, but the next step will.
-        self.step(left, wanted)
+        (self.remaining, self.head) = (length, Some((self.lsn, Vec::with_capacity(RECORD_PREFIX_LEN))));
+        // Nothing is consumed yet: the next step reads the record.
+        self.step(input, accept)
     }
 
-    /// Magic (2 bytes), flags (2), timeline (4), address (8), left of a record (4).
-    fn page(&mut self, left: &[u8]) -> Result<usize, Stop> {
-        let size = if self.lsn.is_multiple_of(self.segment) { LONG } else { SHORT };
+    /// Layout: magic (2 bytes), flags (2), timeline (4), page address (8), remaining record length (4).
+    fn page_header(&mut self, input: &[u8]) -> Result<usize, Stop> {
+        let size = if self.lsn.is_multiple_of(self.segment_size) { LONG_HEADER } else { SHORT_HEADER };
         let size = usize::try_from(size).unwrap_or(0);
-        if left.len() < size {
+        if input.len() < size {
             return Ok(0);
         }
-        let number = |at: usize, bytes: usize| left[at..at + bytes].iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-        // A segment that was used before has old pages behind the new ones.
+        let number =
+            |at: usize, bytes: usize| input[at..at + bytes].iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+        // A recycled segment has old pages after the new ones.
         if number(8, 8) != self.lsn {
             return Err(Stop::End);
         }
-        let (flags, rest) = (u16::from_le_bytes([left[2], left[3]]), number(16, 4));
-        if flags & OVERWRITES != 0 {
-            (self.rest, self.head) = (0, None);
-        } else if flags & GOES_ON != 0 {
-            if self.rest != rest {
-                // We began in the middle, or the record was given up.
-                (self.rest, self.head) = (rest, None);
+        let (flags, rest) = (u16::from_le_bytes([input[2], input[3]]), number(16, 4));
+        if flags & OVERWRITE_CONTRECORD != 0 {
+            (self.remaining, self.head) = (0, None);
+        } else if flags & IS_CONTRECORD != 0 {
+            if self.remaining != rest {
+                // The scan started inside a record, or the record was abandoned.
+                (self.remaining, self.head) = (rest, None);
             }
         } else {
-            (self.rest, self.head) = (0, None);
+            (self.remaining, self.head) = (0, None);
         }
         Ok(size)
     }
 
-    fn end(&mut self, some: usize, wanted: &mut Visitor<'_>) -> Result<usize, Stop> {
-        let end = self.lsn + some as u64;
+    fn finish_record(&mut self, count: usize, accept: &mut Visitor<'_>) -> Result<usize, Stop> {
+        let end = self.lsn + count as u64;
         if let Some((from, head)) = self.head.take() {
-            if !wanted(from, &head) {
+            if !accept(from, &head) {
                 return Err(Stop::End);
             }
             if is_switch(&head) {
                 // Nothing follows in this segment.
-                self.empty = end.next_multiple_of(self.segment);
-                self.whole = self.empty;
-                return Ok(some);
+                self.skip_until = end.next_multiple_of(self.segment_size);
+                self.end_lsn = self.skip_until;
+                return Ok(count);
             }
         }
-        self.whole = end.next_multiple_of(8);
-        Ok(some)
+        self.end_lsn = end.next_multiple_of(8);
+        Ok(count)
     }
 }
 
@@ -187,7 +183,7 @@ pub(crate) fn main_data(head: &[u8]) -> Option<usize> {
     let mut data = 24;
     loop {
         match head.get(data)? {
-            // Origin, and the transaction above.
+            // The replication origin, and the top-level transaction ID.
             253 => data += 3,
             252 => data += 5,
             255 => return Some(data + 2),
@@ -198,38 +194,38 @@ pub(crate) fn main_data(head: &[u8]) -> Option<usize> {
 }
 
 /// Where the bytes of a record lie between the page headers: LSN and length of each fragment.
-pub(crate) fn fragments(segment: u64, mut lsn: u64, mut length: u64) -> Vec<(u64, usize)> {
+pub(crate) fn fragments(segment_size: u64, mut lsn: u64, mut length: u64) -> Vec<(u64, usize)> {
     let mut all = Vec::new();
     while length > 0 {
         if lsn.is_multiple_of(PAGE) {
-            lsn += if lsn.is_multiple_of(segment) { LONG } else { SHORT };
+            lsn += if lsn.is_multiple_of(segment_size) { LONG_HEADER } else { SHORT_HEADER };
         }
-        let some = length.min(PAGE - lsn % PAGE);
-        all.push((lsn, usize::try_from(some).unwrap_or(0)));
-        (lsn, length) = (lsn + some, length - some);
+        let count = length.min(PAGE - lsn % PAGE);
+        all.push((lsn, usize::try_from(count).unwrap_or(0)));
+        (lsn, length) = (lsn + count, length - count);
     }
     all
 }
 
-/// Kind 0, the log itself: the rest of the segment stays empty.
+/// `XLOG_SWITCH` (resource manager 0): the rest of the segment stays empty.
 fn is_switch(head: &[u8]) -> bool {
     head.len() >= 18 && head[17] == 0 && head[16] & 0xf0 == 0x40
 }
 
-/// Kind 1, transactions: committed, aborted, and both of what was prepared before. Their time is the first of their data.
-pub(crate) fn ends(from: u64, head: &[u8]) -> Option<Ends> {
+/// Decodes a commit or abort (resource manager 1), also of a prepared transaction. The main data starts with the time.
+pub(crate) fn txn_end(lsn: u64, head: &[u8]) -> Option<TxnEnd> {
     if head.len() < 24 || head[17] != 1 {
         return None;
     }
-    let commits = match head[16] & 0x70 {
+    let is_commit = match head[16] & 0x70 {
         0x00 | 0x30 => true,
         0x20 | 0x40 => false,
         _ => return None,
     };
     let data = main_data(head)?;
     let micros = i64::from_le_bytes(head.get(data..data + 8)?.try_into().ok()?);
-    let at = Timestamp::from_microsecond(micros.checked_add(EPOCH * 1_000_000)?).ok()?;
-    Some(Ends { id: u32::from_le_bytes(head[4..8].try_into().ok()?), at, commits, from })
+    let at = Timestamp::from_microsecond(micros.checked_add(PG_EPOCH_S * 1_000_000)?).ok()?;
+    Some(TxnEnd { xid: u32::from_le_bytes(head[4..8].try_into().ok()?), at, is_commit, lsn })
 }
 
 #[cfg(test)]
@@ -238,8 +234,8 @@ pub(crate) mod tests {
 
     const SEGMENT: u64 = 1 << 20;
 
-    /// A segment with commits of `ids`, each behind a record of `size` bytes.
-    pub(crate) fn log(ids: std::ops::Range<u32>, size: u32) -> Vec<u8> {
+    /// A segment with commits of `ids`, each after a record of `size` bytes.
+    pub(crate) fn sample_wal(ids: std::ops::Range<u32>, size: u32) -> Vec<u8> {
         let mut records = Vec::new();
         let mut put = |record: Vec<u8>| {
             records.push(record);
@@ -276,9 +272,9 @@ pub(crate) mod tests {
                 if (log.len() as u64).is_multiple_of(PAGE) {
                     page(&mut log, if rest.len() == record.len() { 0 } else { rest.len() });
                 }
-                let room = usize::try_from(PAGE).expect("small") - log.len() % usize::try_from(PAGE).expect("small");
-                let (own, left) = rest.split_at(room.min(rest.len()));
-                log.extend(own);
+                let space = usize::try_from(PAGE).expect("small") - log.len() % usize::try_from(PAGE).expect("small");
+                let (fragment, left) = rest.split_at(space.min(rest.len()));
+                log.extend(fragment);
                 rest = left;
             }
         }
@@ -286,35 +282,35 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_walk_sees_the_same_whatever_the_buffers_and_records_may_cross_pages() {
+    fn scan_is_independent_of_buffer_size_and_page_boundaries() {
         for size in [0, 100, 8100, 20_000] {
-            let log = log(700..720, size);
+            let log = sample_wal(700..720, size);
             for buffer in [1, 100, 8192, 10_000, log.len()] {
-                let (mut walk, mut seen) = (Walk::new(SEGMENT, 0), Vec::new());
+                let (mut scanner, mut xids) = (Scanner::new(SEGMENT, 0), Vec::new());
                 for bytes in log.chunks(buffer) {
                     assert_eq!(
-                        walk.pass(bytes, &mut |ends| {
-                            seen.push(ends.id);
+                        scanner.scan(bytes, &mut |txn| {
+                            xids.push(txn.xid);
                             true
                         }),
-                        Stop::Bytes
+                        Stop::EndOfInput
                     );
                 }
-                assert_eq!(seen, (700..720).collect::<Vec<u32>>(), "records of {size}, buffers of {buffer}");
-                assert_eq!(walk.whole(), (log.len() as u64).next_multiple_of(8));
+                assert_eq!(xids, (700..720).collect::<Vec<u32>>(), "records of {size}, buffers of {buffer}");
+                assert_eq!(scanner.end_lsn(), (log.len() as u64).next_multiple_of(8));
             }
         }
     }
 
     #[test]
-    fn a_walk_stops_before_the_commit_that_is_not_wanted() {
-        let log = log(700..720, 500);
-        let (mut walk, mut from) = (Walk::new(SEGMENT, 0), 0);
-        let limit = Timestamp::from_second(EPOCH + 710).expect("an instant");
-        let stop = walk.pass(&log, &mut |ends| {
-            from = ends.from;
-            ends.at < limit
+    fn scan_stops_before_a_rejected_commit() {
+        let log = sample_wal(700..720, 500);
+        let (mut scanner, mut from) = (Scanner::new(SEGMENT, 0), 0);
+        let limit = Timestamp::from_second(PG_EPOCH_S + 710).expect("an instant");
+        let stop = scanner.scan(&log, &mut |txn| {
+            from = txn.lsn;
+            txn.at < limit
         });
-        assert_eq!((stop, walk.whole()), (Stop::End, from));
+        assert_eq!((stop, scanner.end_lsn()), (Stop::End, from));
     }
 }

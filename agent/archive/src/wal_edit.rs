@@ -1,6 +1,6 @@
 //! Edits of a local copy of the WAL before a temporary server replays it. The repository is never changed. Blocks.
 //!
-//! An edit keeps the length of its record and renews the checksum, so every LSN stays the same.
+//! An edit keeps the length of its record and recomputes the checksum, so every LSN stays the same.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use regent_sys::fs::{self, OpenOptions};
 
 use crate::error::Error;
-use crate::files::{segment, segment_size};
-use crate::wal::{self, Stop, Walk};
+use crate::log_files::{parse_segment_name, segment_size};
+use crate::wal::{self, Scanner, Stop};
 
 /// Record types: the resource manager, and the high bits of `xl_info`.
 const NOOP: (u8, u8) = (0, 0x20);
@@ -28,75 +28,75 @@ const CHECKSUM: usize = 20;
 const HEADER: usize = 24;
 const CRC32C: crc::Crc<u32> = crc::Crc::<u32>::new(&crc::CRC_32_ISCSI);
 
-/// Makes each `CREATE TABLESPACE` in `folder` create its directory inside the data directory. Returns the original locations by OID.
-///
-/// # Errors
-/// A segment cannot be read or written.
-pub fn relocate_tablespaces(folder: &Path) -> Result<BTreeMap<u32, PathBuf>, Error> {
-    let segments = Segments::in_folder(folder)?;
+/// Makes each `CREATE TABLESPACE` in `dir` create its directory inside the data directory. Returns the original locations by OID.
+pub fn relocate_tablespaces(dir: &Path) -> Result<BTreeMap<u32, PathBuf>, Error> {
+    let segments = Segments::in_dir(dir)?;
     let mut found = Vec::new();
-    segments.scan(|lsn, head| found.extend((kind(head) == CREATE_TABLESPACE).then(|| (lsn, word(head, 0)))))?;
+    segments.scan(|lsn, head| found.extend((record_type(head) == CREATE_TABLESPACE).then(|| (lsn, u32_at(head, 0)))))?;
     let mut locations = BTreeMap::new();
-    for place in found {
-        segments.edit(place, |record| {
+    for extent in found {
+        segments.edit(extent, |record| {
             let Some((oid, path)) = wal::main_data(record).and_then(|at| record.get_mut(at..)?.split_at_mut_checked(4)) else {
                 return;
             };
             let text = path.split(|byte| *byte == 0).next().filter(|text| !text.is_empty());
-            locations.extend(text.map(|text| (word(oid, 0), PathBuf::from(OsStr::from_bytes(text)))));
+            locations.extend(text.map(|text| (u32_at(oid, 0), PathBuf::from(OsStr::from_bytes(text)))));
             path.fill(0);
         })?;
     }
     Ok(locations)
 }
 
-/// Cancels each `DROP DATABASE` and `DROP TABLESPACE` from the LSN `from` on whose transaction does not end in `folder`.
+/// Cancels each `DROP DATABASE` and `DROP TABLESPACE` at or after the LSN `from` whose transaction does not end in `dir`.
 ///
 /// Both delete their files before they commit. Replay would delete them although the recovery target excludes the transaction.
-pub(crate) fn cancel_uncommitted_drops(folder: &Path, from: u64) -> Result<(), Error> {
-    let segments = Segments::in_folder(folder)?;
+pub(crate) fn cancel_uncommitted_drops(dir: &Path, from: u64) -> Result<(), Error> {
+    let segments = Segments::in_dir(dir)?;
     let mut open = Vec::new();
     segments.scan(|lsn, head| {
-        let xid = word(head, XID);
+        let xid = u32_at(head, XID);
         // `ALTER DATABASE … SET TABLESPACE` deletes the old files after its commit, without a transaction ID.
-        if [DROP_DATABASE, DROP_TABLESPACE].contains(&kind(head)) && xid != 0 && lsn >= from {
-            open.push((xid, (lsn, word(head, 0))));
-        } else if wal::ends(lsn, head).is_some() {
+        if [DROP_DATABASE, DROP_TABLESPACE].contains(&record_type(head)) && xid != 0 && lsn >= from {
+            open.push((xid, (lsn, u32_at(head, 0))));
+        } else if wal::txn_end(lsn, head).is_some() {
             open.retain(|(dropping, _)| *dropping != xid);
         }
     })?;
-    open.into_iter().try_for_each(|(_, place)| segments.edit(place, |record| (record[MANAGER], record[INFO]) = NOOP))
+    open.into_iter().try_for_each(|(_, extent)| segments.edit(extent, |record| (record[MANAGER], record[INFO]) = NOOP))
 }
 
-/// The segments that a server reads: of each number the one on the newest timeline.
+/// The segments that a server reads: for each number, the one on the newest timeline.
 struct Segments {
     size: u64,
     files: BTreeMap<u64, PathBuf>,
 }
 
 impl Segments {
-    fn in_folder(folder: &Path) -> Result<Self, Error> {
-        let listed = fs::read_dir(folder).and_then(|all| all.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>());
-        let names = listed.map_err(Error::local("read", folder))?.into_iter().filter_map(|name| name.into_string().ok());
+    fn in_dir(dir: &Path) -> Result<Self, Error> {
+        let listed = fs::read_dir(dir).and_then(|all| all.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>());
+        let names = listed.map_err(Error::local("read", dir))?.into_iter().filter_map(|name| name.into_string().ok());
         let mut names: Vec<String> = names.filter(|name| name.len() == 24).collect();
         names.sort_unstable();
         // A preallocated segment has no header yet.
-        let Some(size) = names.iter().find_map(|name| segment_size(&folder.join(name)).ok()) else {
+        let Some(size) = names.iter().find_map(|name| segment_size(&dir.join(name)).ok()) else {
             return Ok(Self { size: 0, files: BTreeMap::new() });
         };
-        Ok(Self { size, files: names.iter().filter_map(|name| Some((segment(name, size)?.1, folder.join(name)))).collect() })
+        Ok(Self {
+            size,
+            files: names.iter().filter_map(|name| Some((parse_segment_name(name, size)?.1, dir.join(name)))).collect(),
+        })
     }
 
-    fn scan(&self, mut see: impl FnMut(u64, &[u8])) -> Result<(), Error> {
-        let mut next: Option<(u64, Walk)> = None;
+    fn scan(&self, mut visit: impl FnMut(u64, &[u8])) -> Result<(), Error> {
+        let mut next: Option<(u64, Scanner)> = None;
         for (number, path) in &self.files {
             let continued = next.take().filter(|(expected, _)| expected == number);
-            let mut walk = continued.map_or_else(|| Walk::new(self.size, number * self.size), |(_, walk)| walk);
-            let stop = walk.visit(&fs::read(path).map_err(Error::local("read", path))?, &mut |lsn, head| {
-                see(lsn, head);
+            let mut scanner = continued.map_or_else(|| Scanner::new(self.size, number * self.size), |(_, scanner)| scanner);
+            let stop = scanner.visit(&fs::read(path).map_err(Error::local("read", path))?, &mut |lsn, head| {
+                visit(lsn, head);
                 true
             });
-            next = (stop == Stop::Bytes).then_some((number + 1, walk));
+            next = (stop == Stop::EndOfInput).then_some((number + 1, scanner));
         }
         Ok(())
     }
@@ -111,23 +111,23 @@ impl Segments {
             file.read_exact_at(&mut record[range.clone()], offset).map_err(Error::local("read", path))?;
             parts.push((path, file, offset, range));
         }
-        if checksum(&record) != word(&record, CHECKSUM) {
+        if checksum(&record) != u32_at(&record, CHECKSUM) {
             return Ok(());
         }
         change(&mut record);
-        let renewed = checksum(&record);
-        record[CHECKSUM..HEADER].copy_from_slice(&renewed.to_le_bytes());
+        let new_sum = checksum(&record);
+        record[CHECKSUM..HEADER].copy_from_slice(&new_sum.to_le_bytes());
         parts.into_iter().try_for_each(|(path, file, offset, range)| {
             file.write_all_at(&record[range], offset).and_then(|()| file.sync_data()).map_err(Error::local("write", path))
         })
     }
 }
 
-pub(crate) fn kind(head: &[u8]) -> (u8, u8) {
+pub(crate) fn record_type(head: &[u8]) -> (u8, u8) {
     (head[MANAGER], head[INFO] & 0xf0)
 }
 
-pub(crate) fn word(bytes: &[u8], at: usize) -> u32 {
+pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
@@ -151,7 +151,7 @@ mod tests {
         record
     }
 
-    /// Two segments in which the last `before` bytes of the first one begin `last`.
+    /// Two segments, with the record `last` starting `before` bytes before the end of the first.
     fn segments(last: &[u8], before: usize) -> Vec<u8> {
         let mut wal = vec![0; 2 * SIZE as usize];
         let filler = record(NOOP, &vec![0; SIZE as usize - 40 - 127 * 24 - 26 - before]);
@@ -173,15 +173,15 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_relocated_wherever_the_end_of_a_segment_splits_it() {
+    fn tablespace_record_is_relocated_when_split_across_segments() {
         let create = |path: &[u8]| record(CREATE_TABLESPACE, &[&16_400_u32.to_le_bytes(), path].concat());
         for before in [8, 16, 24, 32, 40] {
-            let folder = tempfile::tempdir().expect("a folder");
-            let files = [0, 1].map(|number| folder.path().join(format!("00000001{number:016X}")));
+            let dir = tempfile::tempdir().expect("a folder");
+            let files = [0, 1].map(|number| dir.path().join(format!("00000001{number:016X}")));
             for (file, bytes) in files.iter().zip(segments(&create(b"/mnt/fast\0"), before).chunks(SIZE as usize)) {
                 fs::write(file, bytes).expect("a segment");
             }
-            assert_eq!(relocate_tablespaces(folder.path()).expect("edited"), [(16_400, "/mnt/fast".into())].into());
+            assert_eq!(relocate_tablespaces(dir.path()).expect("edited"), [(16_400, "/mnt/fast".into())].into());
             let edited = files.map(|file| fs::read(file).expect("a segment")).concat();
             assert!(edited == segments(&create(&[0; 10]), before), "split after {before} bytes");
         }

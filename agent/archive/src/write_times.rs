@@ -26,17 +26,17 @@ pub(crate) struct Window {
     pub(crate) before: i64,
 }
 
-/// A place in the restored log: the index of a file, and an offset in it.
+/// A location in the restored binlog: the index of a file, and an offset in it.
 pub(crate) type Offset = (usize, u64);
 
-/// What is known about the place of a recovery target in the restored log.
+/// The known bounds of a target time's location in the restored binlog.
 #[derive(Debug)]
-pub(crate) struct Cut {
+pub(crate) struct TargetBounds {
     target: Timestamp,
     /// Everything before this was written before the target.
-    early: Offset,
+    before_target: Offset,
     /// Everything from here on was written after the target.
-    late: Option<Offset>,
+    after_target: Option<Offset>,
     /// When the window that holds the target ended.
     window_end: Option<i64>,
     /// The newest [`Piece::complete`].
@@ -55,45 +55,45 @@ pub(crate) fn decode(piece: &Piece, bytes: &[u8]) -> Vec<Vec<Window>> {
     rest.and_then(|rest| serde_json::from_slice(rest).ok()).unwrap_or_default()
 }
 
-impl Cut {
+impl TargetBounds {
     pub(crate) fn new(target: Timestamp) -> Self {
-        Self { target, early: (0, 0), late: None, window_end: None, complete: None }
+        Self { target, before_target: (0, 0), after_target: None, window_end: None, complete: None }
     }
 
-    /// Takes the windows of the next extent, which was restored at `start`.
-    pub(crate) fn see_windows(&mut self, (file, start): Offset, windows: &[Window]) {
+    /// Adds the windows of the next extent, which was restored at `start`.
+    pub(crate) fn add_windows(&mut self, (file, start): Offset, windows: &[Window]) {
         let target = self.target.as_microsecond();
         for window in windows {
-            if self.late.is_some() {
+            if self.after_target.is_some() {
                 return;
             } else if window.after >= target {
-                self.late = Some((file, start + window.from));
+                self.after_target = Some((file, start + window.from));
             } else if window.before < target {
-                self.early = (file, start + window.to);
+                self.before_target = (file, start + window.to);
             } else {
-                self.early = self.early.max((file, start + window.from));
+                self.before_target = self.before_target.max((file, start + window.from));
                 self.window_end = Some(window.before);
             }
         }
     }
 
-    /// Takes the next piece, which ends at `end`. This bounds the error where nobody sampled the binlog.
-    pub(crate) fn see_piece(&mut self, end: Offset, complete: Timestamp) {
-        // A piece that holds only a part of what was new repeats the time of the one before.
+    /// Adds the next piece, which ends at `end`. This bounds the error where the binlog was not sampled.
+    pub(crate) fn add_piece(&mut self, end: Offset, complete: Timestamp) {
+        // A piece that holds only part of a backlog repeats the time of its predecessor.
         let is_dated = self.complete.replace(complete).is_some_and(|before| before < complete);
-        if is_dated && self.late.is_none() && self.target.duration_since(complete) > SLACK {
-            self.early = end;
+        if is_dated && self.after_target.is_none() && self.target.duration_since(complete) > SLACK {
+            self.before_target = end;
         }
     }
 
     /// The first byte that was written after the target, if known.
-    pub(crate) fn late(&self) -> Option<Offset> {
-        self.late
+    pub(crate) fn after_target(&self) -> Option<Offset> {
+        self.after_target
     }
 
     /// Whether the transaction that begins at `start` and claims the time `claimed` was committed before the target.
     pub(crate) fn includes(&self, start: Offset, claimed: Timestamp) -> bool {
-        if self.late.is_some_and(|late| start >= late) {
+        if self.after_target.is_some_and(|late| start >= late) {
             return false;
         }
         // A transaction cannot have committed after the archiver saw it.
@@ -101,12 +101,12 @@ impl Cut {
             Some(end) => claimed.as_microsecond() > end.saturating_add(1_000_000),
             None => self.complete.is_some_and(|complete| claimed.duration_since(complete) > SLACK),
         };
-        start < self.early || claimed < self.target || is_impossible
+        start < self.before_target || claimed < self.target || is_impossible
     }
 
-    /// Whether the transaction at `start` is judged by its own timestamp alone.
+    /// Whether only its own timestamp dates the transaction at `start`.
     pub(crate) fn is_unsampled(&self, start: Offset) -> bool {
-        self.window_end.is_none() && start >= self.early && self.late.is_none_or(|late| start < late)
+        self.window_end.is_none() && start >= self.before_target && self.after_target.is_none_or(|late| start < late)
     }
 }
 
@@ -119,21 +119,21 @@ mod tests {
     }
 
     #[test]
-    fn the_time_of_the_write_beats_what_a_session_claims() {
+    fn write_time_overrides_the_session_timestamp() {
         let window = |from, at: i64| Window { from, to: from + 100, after: at * 1_000_000, before: at * 1_000_000 + 10_000 };
-        let mut cut = Cut::new(second(50));
-        cut.see_windows((0, 1000), &[window(0, 49), window(100, 51)]);
-        assert!(cut.includes((0, 1000), second(9999)), "a timestamp in the future");
-        assert!(!cut.includes((0, 1100), second(40)), "a long statement");
-        assert!(!cut.includes((1, 4), second(40)), "in the next file");
+        let mut bounds = TargetBounds::new(second(50));
+        bounds.add_windows((0, 1000), &[window(0, 49), window(100, 51)]);
+        assert!(bounds.includes((0, 1000), second(9999)), "a timestamp in the future");
+        assert!(!bounds.includes((0, 1100), second(40)), "a long statement");
+        assert!(!bounds.includes((1, 4), second(40)), "in the next file");
     }
 
     #[test]
-    fn without_samples_the_times_of_the_pieces_overrule_impossible_claims() {
-        let mut cut = Cut::new(second(100));
-        [(100, 50), (200, 55), (300, 55), (400, 102)].into_iter().for_each(|(end, at)| cut.see_piece((0, end), second(at)));
-        assert!(cut.includes((0, 150), second(101)));
-        assert!(!cut.includes((0, 250), second(101)), "its piece has no time of its own");
-        assert!(cut.includes((0, 350), second(9999)) && cut.is_unsampled((0, 350)));
+    fn piece_times_override_impossible_timestamps_without_samples() {
+        let mut bounds = TargetBounds::new(second(100));
+        [(100, 50), (200, 55), (300, 55), (400, 102)].into_iter().for_each(|(end, at)| bounds.add_piece((0, end), second(at)));
+        assert!(bounds.includes((0, 150), second(101)));
+        assert!(!bounds.includes((0, 250), second(101)), "its piece has no time of its own");
+        assert!(bounds.includes((0, 350), second(9999)) && bounds.is_unsampled((0, 350)));
     }
 }

@@ -9,26 +9,28 @@ use jiff::Timestamp;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectStoreExt as _, PutPayload};
-use regent_archive::{Catalogue, Extent, Keep, Life, Manifest, Piece, Place, Reign, Store, Wish};
+use regent_archive::{
+    BackupHistory, Catalogue, EpochId, Extent, Incarnation, Manifest, Piece, RecoveryTarget, Repository, RetentionPolicy,
+};
 use regent_core::position::{GtidSet, Position};
 use regent_core::{EngineKind, Epoch};
 
-/// One each five seconds, and as many in an index as there are.
-const INDEXED: u64 = 256;
-const PIECES: u64 = 540 * INDEXED;
-/// The smallest container has 512 MiB, and the program itself and the log on its way need some of that.
-const MOST: u64 = 384 << 20;
+/// The archiver's index size. It stores one piece every five seconds.
+const INDEX_SIZE: u64 = 256;
+const PIECES: u64 = 540 * INDEX_SIZE;
+/// The smallest container has 512 MiB, of which the binary and the uploads in flight need a part.
+const MEMORY_LIMIT: u64 = 384 << 20;
 
-/// The data that a restore has replaced, and those that the cluster has.
-const LIVES: [&str; 2] = ["1", "2"];
-const REIGN: Reign = Reign { generation: 0, epoch: Epoch(1) };
+/// The incarnation that a restore has replaced, and the current one.
+const HISTORY_IDS: [&str; 2] = ["1", "2"];
+const EPOCH: EpochId = EpochId { generation: 0, epoch: Epoch(1) };
 
 fn at(piece: u64) -> Timestamp {
     Timestamp::from_second(i64::try_from(piece * 5).expect("an instant")).expect("an instant")
 }
 
-/// What a primary holds whose predecessors have written, too.
-fn held(transactions: u64) -> Position {
+/// The position of a primary whose predecessors have also written.
+fn position(transactions: u64) -> Position {
     let mut gtids = GtidSet::default();
     for server in 1..4 {
         let last = if server == 3 { 1_000_000 + transactions } else { 1_000_000 };
@@ -39,71 +41,71 @@ fn held(transactions: u64) -> Position {
 
 fn piece(number: u64) -> Piece {
     Piece {
-        reign: REIGN,
+        reign: EPOCH,
         number,
         extents: vec![Extent { file: format!("binlog.{:06}", number / 1000), offset: number % 1000 * 50_000, bytes: 50_000 }],
-        reaches: held(number * 100),
+        reaches: position(number * 100),
         complete: at(number),
         behind_s: 0,
-        after: (number == 1).then(|| held(0)),
+        after: (number == 1).then(|| position(0)),
         ended: Vec::new(),
         last: Some((format!("3e11fa47-71ca-11e1-9e33-c80aa9429563:{}", 1_000_000 + number * 100), at(number))),
         stored: 20_000,
         standalone: false,
-        starts: None,
+        previous_end: None,
     }
 }
 
-/// The most memory that this process ever had, bytes.
-fn peak() -> u64 {
+/// In bytes.
+fn peak_memory() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").expect("the kernel tells");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("its peak");
     line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") << 10
 }
 
 #[tokio::test]
-async fn the_log_of_eight_busy_days_is_looked_through_in_a_small_container() {
+async fn catalog_of_eight_busy_days_fits_a_small_container() {
     let inner = Arc::new(InMemory::new());
     let put = async |name: String, bytes: Vec<u8>| {
         let bytes = PutPayload::from(bytes);
-        for life in LIVES {
-            inner.put(&Path::from(format!("shop/{life}/{name}")), bytes.clone()).await.expect("stored");
+        for incarnation in HISTORY_IDS {
+            inner.put(&Path::from(format!("shop/{incarnation}/{name}")), bytes.clone()).await.expect("stored");
         }
     };
-    for first in (1..=PIECES).step_by(usize::try_from(INDEXED).expect("few")) {
-        let last = first + INDEXED - 1;
+    for first in (1..=PIECES).step_by(usize::try_from(INDEX_SIZE).expect("few")) {
+        let last = first + INDEX_SIZE - 1;
         let text = serde_json::to_vec(&(first..=last).map(piece).collect::<Vec<_>>()).expect("JSON");
-        put(format!("index/{REIGN}/{first:010}-{last:010}"), zstd::encode_all(&*text, 1).expect("compressed")).await;
+        put(format!("index/{EPOCH}/{first:010}-{last:010}"), zstd::encode_all(&*text, 1).expect("compressed")).await;
     }
-    // An earlier release wrote a second, longer index where the answer to an upload was lost. That is no gap.
-    let text = serde_json::to_vec(&(1..INDEXED).map(piece).collect::<Vec<_>>()).expect("JSON");
-    put(format!("index/{REIGN}/0000000001-{:010}", INDEXED - 1), zstd::encode_all(&*text, 1).expect("compressed")).await;
-    // The newest one is in no index yet.
+    // An earlier release wrote a second, longer index if the reply to an upload was lost. That is not a gap.
+    let text = serde_json::to_vec(&(1..INDEX_SIZE).map(piece).collect::<Vec<_>>()).expect("JSON");
+    put(format!("index/{EPOCH}/0000000001-{:010}", INDEX_SIZE - 1), zstd::encode_all(&*text, 1).expect("compressed")).await;
+    // The newest piece is not indexed yet.
     let mut newest = serde_json::to_vec(&piece(PIECES + 1)).expect("JSON");
     newest.push(b'\n');
-    put(format!("log/{REIGN}/{:010}", PIECES + 1), newest).await;
-    let store = Store::of(inner, None);
-    let manifest = Manifest::new(EngineKind::Mysql, held(0), at(0));
+    put(format!("log/{EPOCH}/{:010}", PIECES + 1), newest).await;
+    let repo = Repository::of(inner, None);
+    let manifest = Manifest::new(EngineKind::Mysql, position(0), at(0));
     let copy = tempfile::tempdir().expect("a directory");
-    let mut lives = Vec::new();
-    for life in LIVES {
-        let place = Place::open(&store, "shop", life);
-        let base = place.store_base(manifest.clone(), copy.path(), &|_| ()).await.expect("stored");
-        lives.push(Life::read(place, vec![base]).await.expect("read"));
+    let mut incarnations = Vec::new();
+    for incarnation in HISTORY_IDS {
+        let history = BackupHistory::open(&repo, "shop", incarnation);
+        let base = history.store_base(manifest.clone(), copy.path(), &|_| ()).await.expect("stored");
+        incarnations.push(Incarnation::read(history, vec![base]).await.expect("read"));
     }
 
-    let before = peak();
-    let spans = Keep::default().spans(lives.iter().flat_map(|life| &life.bases), at(PIECES));
-    let mut grown = Vec::new();
-    for (life, goes_on) in lives.iter().zip([false, true]) {
-        let see = |catalogue: &Catalogue| {
-            assert_eq!((catalogue.line().len() as u64, catalogue.newest()), (PIECES + 1, Some(at(PIECES + 1))));
-            let plan = catalogue.answer(&Wish::At(at(7))).expect("possible");
+    let before = peak_memory();
+    let periods = RetentionPolicy::default().periods(incarnations.iter().flat_map(|incarnation| &incarnation.bases), at(PIECES));
+    let mut growth = Vec::new();
+    for (incarnation, is_current) in incarnations.iter().zip([false, true]) {
+        let check = |catalogue: &Catalogue| {
+            assert_eq!((catalogue.lineage().len() as u64, catalogue.newest()), (PIECES + 1, Some(at(PIECES + 1))));
+            let plan = catalogue.plan_restore(&RecoveryTarget::At(at(7))).expect("possible");
             assert!(plan.pieces.len() < 10, "{} pieces", plan.pieces.len());
         };
-        assert!(life.look(&spans, goes_on, see).await.expect("read").bases.is_empty());
-        grown.push(peak() - before);
+        assert!(incarnation.inspect(&periods, is_current, check).await.expect("read").bases.is_empty());
+        growth.push(peak_memory() - before);
     }
-    assert!(grown[1] < MOST, "{} MiB", grown[1] >> 20);
-    assert!(grown[1] < grown[0] / 2 * 3, "one life takes {} MiB, and two {}", grown[0] >> 20, grown[1] >> 20);
+    assert!(growth[1] < MEMORY_LIMIT, "{} MiB", growth[1] >> 20);
+    assert!(growth[1] < growth[0] / 2 * 3, "one life takes {} MiB, and two {}", growth[0] >> 20, growth[1] >> 20);
 }

@@ -10,56 +10,48 @@ use super::CertsError;
 const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const END: &str = "-----END CERTIFICATE-----";
 
-/// One certificate of a CA, as its file has it.
+/// One CA certificate of a PEM bundle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ca {
-    /// Its text.
     pub pem: String,
-    /// The certificate.
     pub certificate: CertificateDer<'static>,
-    /// The name of its key: see [`key_of`].
+    /// The key's fingerprint: see [`key_fingerprint`].
     pub key: String,
 }
 
-/// All CA certificates in a text, in their order.
+/// Parses all CA certificates of a PEM bundle, in order.
 ///
 /// # Errors
-/// There is none, or one cannot be read.
-pub fn cas(pem: &str) -> Result<Vec<Ca>, CertsError> {
+/// The bundle is empty, or a certificate is malformed.
+pub fn parse_cas(pem: &str) -> Result<Vec<Ca>, CertsError> {
     let blocks = pem.split_inclusive(END).filter_map(|part| Some(format!("{}\n", &part[part.find(BEGIN)?..])));
     let read = |pem: String| {
         let certificate =
             CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| CertsError::Malformed(error.to_string()))?;
-        Ok(Ca { key: key_of(&certificate)?, certificate, pem })
+        Ok(Ca { key: key_fingerprint(&certificate)?, certificate, pem })
     };
     let found = blocks.map(read).collect::<Result<Vec<_>, CertsError>>()?;
     if found.is_empty() { Err(CertsError::Malformed("there is no certificate".to_owned())) } else { Ok(found) }
 }
 
-/// Certificates of the first CA by other ones: they are shown behind everything that it signs, for those who do not know it yet.
+/// The first CA's cross-certificates. They follow every certificate that it signs, for peers that do not trust it yet.
 #[must_use]
-pub fn links(cas: &[Ca]) -> Vec<Ca> {
+pub fn cross_certs(cas: &[Ca]) -> Vec<Ca> {
     let Some((first, others)) = cas.split_first() else { return Vec::new() };
     others.iter().filter(|other| other.key == first.key && other.certificate != first.certificate).cloned().collect()
 }
 
-/// The name of a certificate's key: the beginning of the SHA-256 of its public part, 16 hexadecimal digits.
-///
-/// # Errors
-/// It is no certificate.
-pub fn key_of(certificate: &CertificateDer<'_>) -> Result<String, CertsError> {
-    Ok(key_name(parse(certificate)?.public_key().raw))
+/// The first 16 hexadecimal digits of the SHA-256 of the certificate's public key.
+pub fn key_fingerprint(certificate: &CertificateDer<'_>) -> Result<String, CertsError> {
+    Ok(fingerprint(parse(certificate)?.public_key().raw))
 }
 
-/// When a certificate ends, Unix time in seconds.
-///
-/// # Errors
-/// It is no certificate.
-pub fn ends(certificate: &CertificateDer<'_>) -> Result<u64, CertsError> {
+/// Unix time in seconds.
+pub fn expires_at(certificate: &CertificateDer<'_>) -> Result<u64, CertsError> {
     Ok(u64::try_from(parse(certificate)?.validity().not_after.timestamp()).unwrap_or_default())
 }
 
-/// The key, by its name, of whichever of `cas` has signed `certificate` itself.
+/// The key fingerprint of the CA in `cas` that directly signed `certificate`.
 #[must_use]
 pub fn signed_by<'a, 'b: 'a>(
     certificate: &CertificateDer<'_>,
@@ -68,11 +60,11 @@ pub fn signed_by<'a, 'b: 'a>(
     let certificate = parse(certificate).ok()?;
     cas.into_iter().filter_map(|ca| parse(ca).ok()).find_map(|ca| {
         let key = ca.public_key();
-        certificate.verify_signature(Some(key)).is_ok().then(|| key_name(key.raw))
+        certificate.verify_signature(Some(key)).is_ok().then(|| fingerprint(key.raw))
     })
 }
 
-pub(crate) fn key_name(public_key: &[u8]) -> String {
+pub(crate) fn fingerprint(public_key: &[u8]) -> String {
     hex::encode(&digest(&SHA256, public_key).as_ref()[..8])
 }
 

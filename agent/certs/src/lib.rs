@@ -5,9 +5,9 @@
 //!                    ├──► m2.pem   URI spiffe://regent/<cluster>/2       DNS regent-m2
 //!                    └──► client.pem  URI spiffe://regent/<cluster>/client
 //!
-//!   a change:  old ──► old, new ──► new       what is trusted
-//!                       └─ new's certificates are shown with a link, which old has signed: whoever trusts only old
-//!                          trusts them too, so that members may take the new files in any order
+//!   rotation:  old ──► old, new ──► new       the trusted CAs
+//!                       └─ new certificates include a cross-certificate signed by the old CA. Peers that trust only the
+//!                          old CA accept them too, so members may install the new files in any order
 //! ```
 //!
 //! Architecture invariant: handles only files and text, and does no network I/O.
@@ -15,15 +15,17 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod authority;
-mod make;
+mod compat;
+mod issuance;
 mod name;
-mod replace;
-mod signed;
+mod rotation;
+mod verifier;
 
-pub use authority::{Ca, cas, ends, key_of, links, signed_by};
+pub use crate::compat::root::*;
+pub use authority::{Ca, cross_certs, expires_at, key_fingerprint, parse_cas, signed_by};
 #[doc(hidden)]
-pub use make::create_until;
-pub use make::{CertsError, Files, Issued, create, files, issue};
+pub use issuance::create_until;
+pub use issuance::{CertsError, Files, Issued, create, files, issue};
 pub use name::{Holder, PeerName};
-pub use replace::{NewCa, add_hosts, begin, drop_old, end, new_ca, renew};
-pub use signed::SignedBy;
+pub use rotation::{NewCa, add_hosts, begin_rotation, drop_old, finish_rotation, new_ca, renew};
+pub use verifier::SignedBy;

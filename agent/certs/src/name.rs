@@ -7,31 +7,25 @@ use rustls::pki_types::CertificateDer;
 
 const SCHEME: &str = "spiffe://regent/";
 
-/// Whom a certificate names.
+/// The identity in a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerName {
-    /// The cluster.
     pub cluster: String,
-    /// Who in it.
     pub holder: Holder,
 }
 
 /// Who in a cluster holds a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holder {
-    /// A member.
     Member(MemberId),
-    /// A person with `regentctl`.
+    /// A user of `regentctl`.
     Client,
-    /// A member-to-be: it may ask to be taken in, and nothing else.
+    /// A joining member. It may only request admission.
     Newcomer,
 }
 
-// === impl PeerName ===
-
 impl PeerName {
-    /// Reads the name; the certificate must have been verified before it is believed. Certificates with several such names
-    /// have none.
+    /// Reads the name, which is trustworthy only if the certificate was verified. `None` if it has several Regent names.
     #[must_use]
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;
@@ -40,7 +34,6 @@ impl PeerName {
         names.next().is_none().then_some(name)
     }
 
-    /// The member, unless it is none.
     #[must_use]
     pub fn member(&self) -> Option<MemberId> {
         match self.holder {

@@ -32,7 +32,6 @@ pub struct Connection(Box<dyn Stream>);
 /// A request to an agent.
 #[derive(Clone)]
 pub struct Request<'a> {
-    /// The HTTP method.
     pub method: Method,
     /// The path, with the query.
     pub path: &'a str,
@@ -44,13 +43,11 @@ pub struct Request<'a> {
 
 /// A complete reply, with any status.
 pub struct Reply {
-    /// The HTTP status.
     pub status: StatusCode,
     /// The agent's clock, rounded down to the second.
     pub date: Option<Timestamp>,
     /// The agent sent the public form of a status, because the credentials were missing or insufficient.
     pub is_withheld: bool,
-    /// The body.
     pub body: Bytes,
 }
 

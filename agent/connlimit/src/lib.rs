@@ -1,7 +1,7 @@
 //! Connection limits for a port, so that a connection flood hurts only its sender.
 //!
 //! ```text
-//!   accept ── enter(address) ──► Place ── stay() while active ── rest() ──► dropped: the slot is free
+//!   accept ── acquire(address) ──► Slot ── set_active() ── set_idle() ──► dropped: the slot is free
 //!                  │
 //!                  └─ no free slot: evict the longest idle connection of the client that has the most
 //! ```
@@ -9,113 +9,110 @@
 //! An active connection is never evicted. An idle one, whether or not it has sent anything, yields to a newer one. A health check
 //! therefore gets in however many idle connections there are.
 //!
-//! [`Seats`] additionally limits the connections that are still authenticating with a backend.
+//! [`LoginSlots`] additionally limits the connections that are still authenticating with a backend.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod compat;
 mod login_queue;
-mod seats;
+mod login_slots;
 mod slot_table;
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-pub use seats::{Seat, Seats};
+pub use crate::compat::root::*;
+pub use login_slots::{LoginSlot, LoginSlots};
 use slot_table::SlotTable;
 use tokio::sync::Notify;
 
-/// How many connections at a time, and who gives way.
+/// Connection limits and the eviction policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Of everybody.
+    /// The maximum number of connections in total.
     pub all: usize,
-    /// Of one address.
+    /// The maximum number per client address.
     pub each: usize,
-    /// Who gives way where nobody has more than the newcomer's own network.
-    pub yields: Yields,
+    /// The eviction policy if no network has more connections than that of the new client.
+    pub yields: Eviction,
 }
 
-/// Who gives way to whom, of one network.
+/// Which connection of one network is closed at the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Yields {
-    /// The oldest idle connection: whoever connects anew has something to ask.
+pub enum Eviction {
+    /// The oldest idle one, because a new connection is likely to send a request.
     Oldest,
-    /// The newcomer: those before it wait for something.
+    /// The new one, because the earlier ones are waiting for something.
     Newest,
 }
 
-/// The places of a port, or of several.
+/// The connection slots of one or more listeners.
 #[derive(Debug)]
 pub struct Limiter {
-    book: Mutex<SlotTable<Arc<Notify>>>,
+    table: Mutex<SlotTable<Arc<Notify>>>,
 }
 
-/// The place of one connection, idle at first; free again when dropped.
+/// One connection's slot. It starts idle and is released on drop.
 #[derive(Debug)]
 pub struct Slot {
-    doors: Arc<Limiter>,
-    number: u64,
-    told: Arc<Notify>,
-    /// Another connection was sent away for this one.
+    limiter: Arc<Limiter>,
+    id: u64,
+    notify: Arc<Notify>,
+    /// Another connection was evicted to admit this one.
     pub crowded: bool,
 }
 
-// === impl Limiter ===
-
 impl Limiter {
-    /// All places free.
     #[must_use]
     pub fn new(limits: Limits) -> Arc<Self> {
-        Arc::new(Self { book: Mutex::new(SlotTable::new(limits)) })
+        Arc::new(Self { table: Mutex::new(SlotTable::new(limits)) })
     }
 
-    /// A place for a connection from this address; `None` if it is to be closed, for nobody gives way.
+    /// Returns `None` if no slot is free or can be evicted. The caller then closes the connection.
     #[must_use]
-    pub fn enter(self: &Arc<Self>, from: IpAddr) -> Option<Slot> {
-        let told = Arc::new(Notify::new());
-        let (number, gone) = self.book().enter(from, Arc::clone(&told))?;
-        if let Some(gone) = &gone {
-            // Kept for it where it does not listen at this moment.
-            gone.notify_one();
+    pub fn acquire(self: &Arc<Self>, from: IpAddr) -> Option<Slot> {
+        let notify = Arc::new(Notify::new());
+        let (id, evicted) = self.table().acquire(from, Arc::clone(&notify))?;
+        if let Some(evicted) = &evicted {
+            // `notify_one` stores the wakeup if the task is not waiting yet.
+            evicted.notify_one();
         }
-        Some(Slot { doors: Arc::clone(self), number, told, crowded: gone.is_some() })
+        Some(Slot { limiter: Arc::clone(self), id, notify, crowded: evicted.is_some() })
     }
 
-    fn book(&self) -> MutexGuard<'_, SlotTable<Arc<Notify>>> {
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+    fn table(&self) -> MutexGuard<'_, SlotTable<Arc<Notify>>> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-// === impl Slot ===
-
 impl Slot {
-    /// It does something now, and is not sent away.
-    pub fn stay(&self) {
-        self.doors.book().stay(self.number);
+    /// Protects the connection from eviction.
+    pub fn set_active(&self) {
+        self.limiter.table().set_active(self.id);
     }
 
-    /// [`Slot::stay`] for one who will not listen any more. False: it was sent away before.
+    /// [`Slot::set_active`] for a caller that stops watching for eviction. Returns false if it was already evicted.
     #[must_use]
-    pub fn keep(&self) -> bool {
-        let mut book = self.doors.book();
-        book.stay(self.number);
-        book.has(self.number)
+    pub fn try_set_active(&self) -> bool {
+        let mut table = self.limiter.table();
+        table.set_active(self.id);
+        table.contains(self.id)
     }
 
-    /// It does nothing any more, and gives way where the port is full.
-    pub fn rest(&self) {
-        self.doors.book().rest(self.number);
+    /// Allows the connection to be evicted at the limit.
+    pub fn set_idle(&self) {
+        self.limiter.table().set_idle(self.id);
     }
 
-    /// Returns when this connection has to close: its place is another's already.
-    pub async fn sent_away(&self) {
-        self.told.notified().await;
+    /// Returns when this connection must close, because its slot was reassigned.
+    pub async fn evicted(&self) {
+        self.notify.notified().await;
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        self.doors.book().leave(self.number);
+        self.limiter.table().release(self.id);
     }
 }
 
@@ -124,17 +121,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn whoever_is_sent_away_hears_of_it_and_whoever_leaves_makes_room() {
-        let doors = Limiter::new(Limits { all: 1, each: 1, yields: Yields::Oldest });
+    async fn eviction_notifies_the_holder_and_drop_frees_the_slot() {
+        let limiter = Limiter::new(Limits { all: 1, each: 1, yields: Eviction::Oldest });
         let address = IpAddr::from([10, 0, 0, 1]);
-        let first = doors.enter(address).unwrap();
-        let second = doors.enter(address).unwrap();
-        first.sent_away().await;
+        let first = limiter.acquire(address).unwrap();
+        let second = limiter.acquire(address).unwrap();
+        first.evicted().await;
         assert!(second.crowded && !first.crowded);
-        assert!(second.keep() && !first.keep());
+        assert!(second.try_set_active() && !first.try_set_active());
         drop(first);
-        assert!(doors.enter(address).is_none(), "it is at work");
+        assert!(limiter.acquire(address).is_none(), "it is at work");
         drop(second);
-        assert!(!doors.enter(address).unwrap().crowded);
+        assert!(!limiter.acquire(address).unwrap().crowded);
     }
 }

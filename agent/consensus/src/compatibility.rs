@@ -1,8 +1,8 @@
 //! Wire and storage format tests against commit dd0d4de. Those agents run beside current ones during an upgrade, and both read
 //! the same Raft log.
 //!
-//! A type that openraft changes gets one of this crate's own, with the bytes below. A new field of a command is left out where it
-//! has its default, or is one that older agents pass over; settings and tags must not have any that they do not know.
+//! If openraft changes a type, replace it with a local one that produces the bytes below. A new command field must be omitted at
+//! its default, or be ignored by older agents. Settings and tags must have no field that older agents do not know.
 
 use std::sync::Arc;
 
@@ -21,27 +21,26 @@ use crate::raft::{Entry, Types};
 use crate::store::disk::Contents;
 use crate::store::{Disk, LogStore, Machine};
 
-/// As text: `meta`, all records of a member after a switchover and 500 more commands; `log`, the first entries that were left
-/// then; `entries`, those of the first minutes of a cluster.
+/// `meta`: all records of a member after a switchover and 500 more commands. `log`: its first remaining entries. `entries`: those
+/// of the first minutes of a cluster.
 const LOG: &str = include_str!("compatibility/log.json");
 
-/// Decodes each, and encodes it as it was.
-fn same<T: Serialize + DeserializeOwned>(texts: &[&str]) {
+fn assert_round_trip<T: Serialize + DeserializeOwned>(texts: &[&str]) {
     for text in texts {
         let value: T = serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"));
         assert_eq!(serde_json::to_string(&value).unwrap(), *text);
     }
 }
 
-/// Whether an older agent reads `new` as `old`: all is there, and what was added is not where it refuses to go on.
+/// Whether an older agent reads `new` as `old`: no field is missing, and none was added where it rejects unknown ones.
 fn readable(old: &Value, new: &Value, strict: bool) -> bool {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => {
-            let kept = old.iter().all(|(name, value)| {
+            let has_all = old.iter().all(|(name, value)| {
                 let strict = strict || name == "settings" || name == "tags";
                 new.get(name).is_some_and(|other| readable(value, other, strict))
             });
-            kept && (!strict || old.len() == new.len())
+            has_all && (!strict || old.len() == new.len())
         }
         (Value::Array(old), Value::Array(new)) => {
             old.len() == new.len() && old.iter().zip(new).all(|(old, new)| readable(old, new, strict))
@@ -61,40 +60,40 @@ fn contents() -> Contents {
 }
 
 #[test]
-fn raft_messages_are_those_of_older_agents() {
-    same::<AppendEntriesRequest<Types>>(&[
+fn raft_message_encoding_matches_older_agents() {
+    assert_round_trip::<AppendEntriesRequest<Types>>(&[
         r#"{"vote":{"leader_id":{"term":3,"voted_for":2},"committed":true},"prev_log_id":{"leader_id":2,"index":7},"entries":[{"log_id":{"leader_id":3,"index":8},"payload":"Blank"},{"log_id":{"leader_id":3,"index":9},"payload":{"Normal":{"pause":{"paused":true}}}},{"log_id":{"leader_id":3,"index":10},"payload":{"Membership":{"configs":[[1,2],[1,2,3]],"nodes":{"1":{"addr":"a:1"},"2":{"addr":"b:1"},"3":{"addr":"c:1"}}}}}],"leader_commit":{"leader_id":2,"index":7}}"#,
         r#"{"vote":{"leader_id":{"term":3,"voted_for":2},"committed":true},"prev_log_id":null,"entries":[],"leader_commit":null}"#,
     ]);
-    same::<AppendEntriesResponse<Types>>(&[
+    assert_round_trip::<AppendEntriesResponse<Types>>(&[
         r#""Success""#,
         r#"{"PartialSuccess":{"leader_id":3,"index":9}}"#,
         r#""Conflict""#,
         r#"{"HigherVote":{"leader_id":{"term":4,"voted_for":1},"committed":false}}"#,
     ]);
-    same::<VoteRequest<Types>>(&[
+    assert_round_trip::<VoteRequest<Types>>(&[
         r#"{"vote":{"leader_id":{"term":4,"voted_for":1},"committed":false},"last_log_id":{"leader_id":3,"index":9},"leadership_transfer":true}"#,
         r#"{"vote":{"leader_id":{"term":1,"voted_for":1},"committed":false},"last_log_id":null,"leadership_transfer":false}"#,
     ]);
-    same::<VoteResponse<Types>>(&[
+    assert_round_trip::<VoteResponse<Types>>(&[
         r#"{"vote":{"leader_id":{"term":4,"voted_for":1},"committed":false},"vote_granted":true,"last_log_id":{"leader_id":3,"index":9}}"#,
     ]);
-    same::<TransferLeaderRequest<Types>>(&[
+    assert_round_trip::<TransferLeaderRequest<Types>>(&[
         r#"{"from_leader":{"leader_id":{"term":3,"voted_for":2},"committed":true},"to_node_id":1,"last_log_id":{"leader_id":3,"index":9}}"#,
     ]);
-    same::<TransferLeaderResponse<Types>>(&[
+    assert_round_trip::<TransferLeaderResponse<Types>>(&[
         r#"{"Ok":null}"#,
         r#"{"Err":{"VoteChanged":{"expected":{"leader_id":{"term":3,"voted_for":2},"committed":true},"actual":{"leader_id":{"term":4,"voted_for":1},"committed":false}}}}"#,
         r#"{"Err":{"LogNotFlushed":{"expected":{"leader_id":3,"index":9},"actual":null}}}"#,
     ]);
-    same::<SnapshotMessage>(&[
+    assert_round_trip::<SnapshotMessage>(&[
         r#"{"vote":{"leader_id":{"term":3,"voted_for":2},"committed":true},"meta":{"last_log_id":{"leader_id":3,"index":9},"last_membership":{"log_id":{"leader_id":1,"index":4},"membership":{"configs":[[1,2]],"nodes":{"1":{"addr":"a:1"},"2":{"addr":"b:1"}}}},"snapshot_id":""},"data":"{}"}"#,
     ]);
-    same::<SnapshotResponse<Types>>(&[r#"{"vote":{"leader_id":{"term":3,"voted_for":2},"committed":true}}"#]);
+    assert_round_trip::<SnapshotResponse<Types>>(&[r#"{"vote":{"leader_id":{"term":3,"voted_for":2},"committed":true}}"#]);
 }
 
 #[tokio::test]
-async fn the_log_of_an_older_agent_opens_and_is_written_so_that_it_reads_it() {
+async fn raft_log_is_compatible_with_older_agents_in_both_directions() {
     let contents = contents();
     let database = redb::Builder::new().create_with_backend(redb::backends::InMemoryBackend::new()).unwrap();
     let disk = Arc::new(Disk::start(database).unwrap().0);

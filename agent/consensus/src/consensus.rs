@@ -1,4 +1,4 @@
-//! The handle by which an agent takes part in Raft.
+//! An agent's handle to Raft.
 
 mod compaction;
 mod heartbeat;
@@ -7,7 +7,7 @@ pub mod leadership;
 mod membership;
 pub mod options;
 pub(crate) mod propose;
-mod pulse;
+mod timers;
 mod transfer;
 pub mod view;
 mod watcher;
@@ -32,10 +32,10 @@ use tokio::task::JoinSet;
 
 use crate::identity::{Identity, IdentityError, RaftDir};
 use crate::peer::server::Server;
-use crate::peer::{AddressBook, Budgets, CallError, Donation, Peers, keep_warm};
+use crate::peer::{AddressBook, Budgets, CallError, CloneStream, Peers, keep_connected};
 use crate::raft::{CurrentRaft, Raft, Types};
 use crate::store::disk::Disk;
-use crate::store::{Agreed, LogStore, Machine};
+use crate::store::{AppliedState, LogStore, Machine};
 
 use instance::{Launcher, Runner};
 use leadership::Leadership;
@@ -47,9 +47,9 @@ use watcher::Watcher;
 pub use membership::{InitialiseError, MembershipError};
 
 /// Longest wait of [`Consensus::shutdown`] for Raft and for the disk.
-const SHUTDOWN_MAX: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An agent's part in Raft. Cheap to clone; ends with [`Consensus::shutdown`], or when the last clone is dropped.
+/// An agent's Raft node. Cheap to clone. It stops on [`Consensus::shutdown`], or when the last clone is dropped.
 #[derive(Clone)]
 pub struct Consensus {
     inner: Arc<Inner>,
@@ -66,57 +66,33 @@ struct Inner {
     disk: Arc<Disk>,
     peers: Arc<Peers>,
     proposer: Proposer,
-    agreed: watch::Receiver<Agreed>,
+    applied: watch::Receiver<AppliedState>,
     leadership: watch::Receiver<Leadership>,
     failure: watch::Receiver<Option<String>>,
-    membership: tokio::sync::Mutex<()>,
+    membership_lock: tokio::sync::Mutex<()>,
     timings: watch::Sender<Timings>,
     /// Aborted when dropped.
     tasks: Mutex<JoinSet<()>>,
 }
 
-/// This member cannot take part.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The Raft directory.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The timings.
     #[error(transparent)]
     Timings(#[from] UnsafeTimings),
-    /// The certificate is somebody else's.
     #[error(
         "the certificate names {found}, but the configuration is for member {id} of cluster '{cluster}': use that member's \
          certificate"
     )]
-    Certificate {
-        /// Whom it names.
-        found: crate::tls::PeerName,
-        /// Member of the settings.
-        id: MemberId,
-        /// Cluster of the settings.
-        cluster: String,
-    },
-    /// The peer port.
+    Certificate { found: crate::tls::PeerName, id: MemberId, cluster: String },
     #[error(
         "cannot listen on {address} for other agents: {source}: stop the process that listens there, or choose a free \
          address in `listen.peer`"
     )]
-    Listen {
-        /// Where.
-        address: SocketAddr,
-        /// Why not.
-        source: std::io::Error,
-    },
-    /// The log cannot be read.
+    Listen { address: SocketAddr, source: std::io::Error },
     #[error("read the Raft log in {}: {source}", .dir.display())]
-    Log {
-        /// The directory.
-        dir: PathBuf,
-        /// Why not.
-        source: std::io::Error,
-    },
-    /// openraft refuses.
+    Log { dir: PathBuf, source: std::io::Error },
     #[error("start Raft: {0}")]
     Raft(String),
 }
@@ -124,35 +100,22 @@ pub enum StartError {
 /// A read that no majority confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// This agent does not lead.
     #[error("this member is not the Raft leader{}", .0.map(|leader| format!(", {leader} is")).unwrap_or_default())]
     NotLeader(Option<MemberId>),
-    /// No majority answered in time.
     #[error("no majority answered: {0}")]
     NoQuorum(String),
-    /// Raft has stopped.
     #[error("read: {0}")]
     Stopped(String),
 }
 
-// === impl Consensus ===
-
 impl Consensus {
-    /// Opens the Raft directory, listens for other agents and takes part. Makes no cluster: see [`Consensus::initialise`].
-    /// A member that led before this start must be elected again.
-    ///
-    /// # Errors
-    ///
-    /// See [`StartError`]; each says what to do.
+    /// Opens the Raft directory, listens for peers and starts Raft. It creates no cluster: see [`Consensus::initialise`]. A
+    /// member that was the leader before this start must be elected again.
     pub async fn start(options: Options) -> Result<Self, StartError> {
         Self::start_with_dns(options, regent_net::DnsCache::new()).await
     }
 
     /// Like [`Self::start`], but resolves the peers' names through `dns`.
-    ///
-    /// # Errors
-    ///
-    /// See [`StartError`].
     pub async fn start_with_dns(options: Options, dns: Arc<regent_net::DnsCache>) -> Result<Self, StartError> {
         let Options { id, admitted, cluster, raft_dir, peers: addresses, timings, tls, listen, handler } = options;
         timings.check()?;
@@ -165,12 +128,12 @@ impl Consensus {
         let disk = Arc::clone(dir.disk());
         let damaged = |source| StartError::Log { dir: raft_dir.clone(), source };
         let log = LogStore::new(Arc::clone(&disk), &contents).map_err(damaged)?;
-        let (machine, agreed) = Machine::new(Arc::clone(&disk), &contents).map_err(damaged)?;
+        let (machine, applied) = Machine::new(Arc::clone(&disk), &contents).map_err(damaged)?;
         let was_empty = log.is_empty().map_err(damaged)?;
         drop(contents);
 
         let election_max = Duration::from_millis(timings.election_max_ms);
-        // As long as an election may last: an answer that is later than that helps nobody.
+        // The duration of an election, because a later reply is useless.
         let dead_after = (2 * election_max).max(Duration::from_secs(1));
         let book = Arc::new(AddressBook::new(dns));
         for (member, address) in &addresses {
@@ -182,10 +145,10 @@ impl Consensus {
 
         let (leadership_sender, leadership) = watch::channel(Leadership::unknown());
         let (failure_sender, failure) = watch::channel(None);
-        let proposer = Proposer { own: id, raft: raft.clone(), peers: Arc::clone(&peers), leadership: leadership.clone() };
+        let proposer = Proposer { own_id: id, raft: raft.clone(), peers: Arc::clone(&peers), leadership: leadership.clone() };
         let identity = dir.identity().clone();
         let admitted = Arc::new(AtomicBool::new(identity.admitted));
-        let (heard_sender, heard) = watch::channel(tokio::time::Instant::now());
+        let (contact_sender, leader_contact) = watch::channel(tokio::time::Instant::now());
         let server = Server {
             tls,
             raft: raft.clone(),
@@ -195,26 +158,26 @@ impl Consensus {
             dead_after,
             budgets: Budgets::default(),
             admitted: Arc::clone(&admitted),
-            given_up: identity.given_up,
-            agreed: agreed.clone(),
-            heard: heard_sender,
+            lost_up_to: identity.given_up,
+            applied: applied.clone(),
+            leader_contact: contact_sender,
         };
         let dir = Arc::new(tokio::sync::Mutex::new(dir));
         let watcher = Watcher {
-            own: id,
+            own_id: id,
             dir: Arc::clone(&dir),
             metrics: raft.get().metrics(),
-            agreed: agreed.clone(),
-            disk: disk.failure(),
+            applied: applied.clone(),
+            disk_failure: disk.failure(),
             peers: Arc::clone(&peers),
             leadership: leadership_sender,
             failure: failure_sender,
         };
         let mut tasks = JoinSet::new();
         let (wanted_timings, changes) = watch::channel(timings);
-        tasks.spawn(Runner { launcher, current: raft.clone(), watcher, timings: changes, heard }.run(timings));
+        tasks.spawn(Runner { launcher, current: raft.clone(), watcher, timings: changes, leader_contact }.run(timings));
         tasks.spawn(Arc::new(server).run(listener));
-        tasks.spawn(keep_warm(Arc::clone(&peers), leadership.clone(), election_max.max(Duration::from_millis(100))));
+        tasks.spawn(keep_connected(Arc::clone(&peers), leadership.clone(), election_max.max(Duration::from_millis(100))));
         let inner = Inner {
             id,
             identity,
@@ -226,10 +189,10 @@ impl Consensus {
             disk,
             peers,
             proposer,
-            agreed,
+            applied,
             leadership,
             failure,
-            membership: tokio::sync::Mutex::default(),
+            membership_lock: tokio::sync::Mutex::default(),
             timings: wanted_timings,
             tasks: Mutex::new(tasks),
         };
@@ -237,7 +200,6 @@ impl Consensus {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// This member.
     #[must_use]
     pub fn id(&self) -> MemberId {
         self.inner.id
@@ -253,7 +215,7 @@ impl Consensus {
     ///
     /// # Errors
     ///
-    /// The timings cannot work. Nothing has changed.
+    /// The timings are invalid. Nothing has changed.
     pub fn set_timings(&self, timings: Timings) -> Result<(), UnsafeTimings> {
         timings.check()?;
         self.inner.timings.send_if_modified(|current| std::mem::replace(current, timings) != timings);
@@ -266,71 +228,63 @@ impl Consensus {
         &self.inner.identity
     }
 
-    /// Whether the log was empty at the start: this member belongs to no cluster yet, unless one takes it in.
+    /// Whether the log was empty at startup. If so, this member belongs to no cluster until one admits it.
     #[must_use]
     pub fn was_empty(&self) -> bool {
         self.inner.was_empty
     }
 
-    /// Whether this member takes part in Raft: the cluster has bound its id to its directory, or it founds the cluster.
+    /// Whether this member takes part in Raft: the cluster has bound its ID to its directory, or it is a bootstrap member.
     #[must_use]
     pub fn is_admitted(&self) -> bool {
         self.inner.admitted.load(Ordering::Acquire)
     }
 
-    /// From here on this member answers Raft. The cluster has bound its id to this very directory, or it founds the cluster.
+    /// Starts answering Raft messages. Call it once the cluster has bound the ID to this directory, or to bootstrap.
     ///
     /// # Errors
     ///
-    /// The identity cannot be written: it still answers nothing.
+    /// The identity cannot be written, so Raft messages are still rejected.
     pub async fn admit(&self) -> Result<(), IdentityError> {
         self.inner.dir.lock().await.admit().await?;
         self.inner.admitted.store(true, Ordering::Release);
         Ok(())
     }
 
-    /// Notes where members are that nothing was known of.
+    /// Records the addresses of members that have none yet.
     pub fn learn_addresses(&self, addresses: &BTreeMap<MemberId, String>) {
         for (member, address) in addresses.iter().filter(|(member, _)| **member != self.inner.id) {
             self.inner.peers.book().learn(*member, address);
         }
     }
 
-    /// The address of a member's host, also while no name server answers: the last one that agents found it at.
+    /// The IP address of a member. During a DNS outage, it is the last resolved one.
     pub async fn host_of(&self, member: MemberId) -> Option<IpAddr> {
-        self.inner.peers.book().find(member).await.ok().map(|address| address.ip())
+        self.inner.peers.book().resolve(member).await.ok().map(|address| address.ip())
     }
 
-    /// Where it listens for other agents.
+    /// The local address of the peer port.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.inner.address
     }
 
-    /// Proposes a command to the leader, whoever it is, within `timeout`.
+    /// Proposes a command to the current leader.
     ///
     /// # Errors
     ///
-    /// See [`ProposeError`]. `Ok(Applied::Rejected(..))` is no error: the state did not allow it.
+    /// `Ok(Applied::Rejected(..))` is not an error: the state machine rejected the command.
     pub async fn propose(&self, command: Command, timeout: Duration) -> Result<Applied, ProposeError> {
-        self.inner.proposer.anywhere(command, timeout).await
+        self.inner.proposer.via_leader(command, timeout).await
     }
 
-    /// Proposes a command if this agent leads. When it returns, [`Consensus::state`] shows the result.
-    ///
-    /// # Errors
-    ///
-    /// See [`ProposeError`].
+    /// Proposes a command only if this agent is the leader. On return, [`Consensus::state`] shows the result.
     pub async fn propose_local(&self, command: Command, timeout: Duration) -> Result<Applied, ProposeError> {
         self.inner.proposer.local(command, timeout).await
     }
 
-    /// Confirms that this agent leads, by a round to a majority that starts after the call; the state then holds everything
-    /// that was agreed on before the call. Writes nothing to any disk.
-    ///
-    /// # Errors
-    ///
-    /// See [`ReadError`].
+    /// Confirms leadership with a majority, in a round that starts after the call. The state then contains everything committed
+    /// before the call. Writes to no disk.
     pub async fn read_index(&self, timeout: Duration) -> Result<(), ReadError> {
         let raft = &self.raft();
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(timeout);
@@ -346,18 +300,17 @@ impl Consensus {
 
     /// The replicated state as this agent has applied it, with the index of its newest entry.
     #[must_use]
-    pub fn state(&self) -> watch::Receiver<Agreed> {
-        self.inner.agreed.clone()
+    pub fn state(&self) -> watch::Receiver<AppliedState> {
+        self.inner.applied.clone()
     }
 
-    /// Who leads, as this agent knows it.
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.inner.leadership.clone()
     }
 
-    /// Becomes `Some(reason)` when Raft has ended for good: fence the database and end the process. Closes without a reason
-    /// on [`Consensus::shutdown`].
+    /// Becomes `Some(reason)` when Raft fails permanently: fence the database and exit. Closes without a reason on
+    /// [`Consensus::shutdown`].
     #[must_use]
     pub fn failure(&self) -> watch::Receiver<Option<String>> {
         self.inner.failure.clone()
@@ -367,60 +320,51 @@ impl Consensus {
     ///
     /// # Errors
     ///
-    /// No leader in time, in words.
+    /// There was no leader within `timeout`.
     pub async fn wait_for_recovery(&self, timeout: Duration) -> Result<(), String> {
         self.raft().wait_for_recovery(Some(timeout)).await.map(drop).map_err(|error| error.to_string())
     }
 
-    /// Tells `listener` how long each write to disk took; only the first listener is told. It must not block.
+    /// Reports the duration of each disk write to `listener`, which must not block. Only the first listener is registered.
     pub fn on_write(&self, listener: impl Fn(Duration) + Send + Sync + 'static) {
         self.inner.disk.times().listen(Box::new(listener));
     }
 
-    /// Figures of Raft.
     #[must_use]
     pub fn metrics(&self) -> RaftView {
-        // Copied at once: openraft waits for this lock.
+        // Cloned to release the lock, which openraft waits for.
         let metrics = self.raft().metrics().borrow_watched().clone();
         RaftView::new(&metrics, &self.inner.disk.times())
     }
 
     /// Calls another agent; never waits longer than `timeout`.
-    ///
-    /// # Errors
-    ///
-    /// See [`CallError`].
     pub async fn call(&self, to: MemberId, request: PeerRequest, timeout: Duration) -> Result<PeerReply, CallError> {
         self.inner.peers.call(to, &request, timeout).await
     }
 
-    /// Asks another agent for a copy of its data directory; `timeout` bounds the wait for its beginning.
-    ///
-    /// # Errors
-    ///
-    /// See [`CallError`].
-    pub async fn fetch_donation(&self, from: MemberId, timeout: Duration) -> Result<Donation, CallError> {
-        self.inner.peers.fetch_donation(from, timeout).await
+    /// Requests a copy of another agent's data directory. `timeout` applies only until the stream starts.
+    pub async fn fetch_clone(&self, from: MemberId, timeout: Duration) -> Result<CloneStream, CallError> {
+        self.inner.peers.fetch_clone(from, timeout).await
     }
 
-    /// Ends Raft, closes the peer port and the log. Also on the other clones.
+    /// Stops Raft and closes the peer port and the log, for all clones of this handle.
     pub async fn shutdown(self) {
         self.inner.stop_tasks();
-        match tokio::time::timeout(SHUTDOWN_MAX, self.raft().shutdown()).await {
+        match tokio::time::timeout(SHUTDOWN_TIMEOUT, self.raft().shutdown()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "Raft did not shut down cleanly"),
             Err(_) => tracing::warn!("Raft shutdown timed out"),
         }
         let disk = Arc::clone(&self.inner.disk);
-        let closed = tokio::time::timeout(SHUTDOWN_MAX, tokio::task::spawn_blocking(move || disk.close())).await;
+        let closed = tokio::time::timeout(SHUTDOWN_TIMEOUT, tokio::task::spawn_blocking(move || disk.close())).await;
         if !matches!(closed, Ok(Ok(()))) {
             tracing::warn!("The Raft log was not closed in time");
         }
     }
 
     /// The voters of the newest membership.
-    fn wanted_voters(&self) -> std::collections::BTreeSet<u64> {
-        // Copied at once: openraft waits for this lock.
+    fn target_voters(&self) -> std::collections::BTreeSet<u64> {
+        // Cloned to release the lock, which openraft waits for.
         let metrics = self.raft().metrics().borrow_watched().clone();
         metrics.membership_config.membership().get_joint_config().last().cloned().unwrap_or_default()
     }
@@ -434,7 +378,7 @@ impl Consensus {
     }
 
     fn membership_lock(&self) -> &tokio::sync::Mutex<()> {
-        &self.inner.membership
+        &self.inner.membership_lock
     }
 }
 
@@ -451,8 +395,6 @@ fn read_error(error: RaftError<Types, LinearizableReadError<Types>>) -> ReadErro
         RaftError::Fatal(error) => ReadError::Stopped(error.to_string()),
     }
 }
-
-// === impl Inner ===
 
 impl Inner {
     fn stop_tasks(&self) {

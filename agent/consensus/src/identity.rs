@@ -13,46 +13,45 @@ use regent_core::MemberId;
 use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 
+pub use crate::compat::identity::*;
 use crate::store::disk::{Change, Contents};
 use crate::store::{Disk, DiskError};
 
 const FILE: &str = "identity.json";
 const LOG_FILE: &str = "raft.redb";
-const RECORD: &str = "identity";
-/// The only file of a directory whose member was not taken in yet.
-pub const NEWCOMER_FILE: &str = "newcomer.json";
+const META_KEY: &str = "identity";
+/// The only file in the directory of a member that is not admitted yet.
+pub const JOIN_NONCE_FILE: &str = "newcomer.json";
 
-/// What a Raft directory says of itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// The member.
     pub member: MemberId,
     /// Name of its cluster.
     pub cluster: String,
-    /// Random identity of the cluster, once the member has learnt it.
+    /// The cluster's random ID, once the member knows it.
     pub cluster_id: Option<String>,
-    /// Random, drawn when the directory was made: tells two directories of one id apart.
+    /// A random number chosen when the directory was created. It distinguishes directories with the same member ID.
     pub nonce: u64,
-    /// The cluster has bound the id to this directory, or this member founds the cluster: it may vote.
+    /// The member may vote: the cluster has bound its ID to this directory, or it is a bootstrap member.
     #[serde(default = "yes")]
     pub admitted: bool,
-    /// This member went on alone: others up to this id were lost, and are not heard any more, should they come back.
+    /// Set by a recovery from quorum loss. Other members up to this ID were declared lost, and are rejected if they return.
     #[serde(default)]
     pub given_up: MemberId,
 }
 
-/// What a directory is before it is opened.
+/// The admission status of a Raft directory, read without opening its log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standing {
-    /// Its random number, durable.
+pub struct DirStatus {
+    /// The directory's durable nonce.
     pub directory: u64,
-    /// Whose it is, if the member was taken in.
+    /// The member's identity, if it was admitted.
     pub taken: Option<Identity>,
 }
 
-/// Random number of a directory that has no identity yet.
+/// The nonce of a directory that has no identity yet.
 #[derive(Serialize, Deserialize)]
-struct Newcomer {
+struct NonceFile {
     nonce: u64,
 }
 
@@ -70,11 +69,10 @@ pub enum IdentityError {
         .dir.display(), .found.0, .found.1, .wanted.0, .wanted.1
     )]
     Foreign {
-        /// The directory.
         dir: PathBuf,
         /// Member and cluster that it belongs to.
         found: (MemberId, String),
-        /// Member and cluster of the settings.
+        /// The configured member and cluster.
         wanted: (MemberId, String),
     },
     /// The log is not the one that the identity was written for.
@@ -83,34 +81,25 @@ pub enum IdentityError {
          directory and let it join as a new member with a new id",
         .dir.display()
     )]
-    LogLost {
-        /// The directory.
-        dir: PathBuf,
-        /// The member.
-        member: MemberId,
-    },
-    /// The cluster is not the one that the member knew.
+    LogLost { dir: PathBuf, member: MemberId },
+    /// The replicated state belongs to another cluster.
     #[error(
         "member of cluster {known}, but the Raft log it receives belongs to cluster {found}: two clusters share a name and a \
          CA; separate them"
     )]
     OtherCluster {
-        /// Identity that the directory knows.
+        /// The cluster ID stored in the directory.
         known: String,
-        /// Identity in the replicated state.
+        /// The cluster ID in the replicated state.
         found: String,
     },
-    /// The log's file cannot be opened.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The directory cannot be read or written.
     #[error("{what} in {}: {source}", .dir.display())]
     Io {
-        /// What was tried.
+        /// The failed operation.
         what: &'static str,
-        /// The directory.
         dir: PathBuf,
-        /// Why it failed.
         source: io::Error,
     },
 }
@@ -122,14 +111,8 @@ pub(crate) struct RaftDir {
     disk: Arc<Disk>,
 }
 
-// === impl Identity ===
-
 impl Identity {
-    /// Reads the identity beside the log, without opening the log; `None` for a new directory.
-    ///
-    /// # Errors
-    ///
-    /// The file cannot be read or is damaged.
+    /// Reads `identity.json` without opening the log. Returns `None` for a new directory.
     pub fn read(dir: &Path) -> Result<Option<Self>, IdentityError> {
         let failed = |source| IdentityError::Io { what: "read the identity", dir: dir.to_owned(), source };
         match fs::read(dir.join(FILE)) {
@@ -146,36 +129,28 @@ impl Identity {
     }
 }
 
-// === impl Standing ===
-
-impl Standing {
-    /// Reads what the directory says; a new one gets its random number, durably, before anybody is told of it. Blocks.
-    ///
-    /// # Errors
-    ///
-    /// The directory cannot be made, read or written.
+impl DirStatus {
+    /// Reads the status. A new directory gets a nonce, which is durable before it is returned. Blocks.
     pub fn of(dir: &Path) -> Result<Self, IdentityError> {
-        make(dir)?;
+        create_dir(dir)?;
         if let Some(identity) = Identity::read(dir)? {
             return Ok(Self { directory: identity.nonce, taken: identity.admitted.then_some(identity) });
         }
-        if let Some(newcomer) = Newcomer::read(dir)? {
-            return Ok(Self { directory: newcomer.nonce, taken: None });
+        if let Some(file) = NonceFile::read(dir)? {
+            return Ok(Self { directory: file.nonce, taken: None });
         }
-        let newcomer = Newcomer { nonce: rand::random() };
-        let written = serde_json::to_vec(&newcomer).map_err(io::Error::from);
-        let written = written.and_then(|bytes| write_durably(dir, NEWCOMER_FILE, &bytes));
+        let file = NonceFile { nonce: rand::random() };
+        let written = serde_json::to_vec(&file).map_err(io::Error::from);
+        let written = written.and_then(|bytes| write_durably(dir, JOIN_NONCE_FILE, &bytes));
         written.map_err(|source| IdentityError::Io { what: "write its number", dir: dir.to_owned(), source })?;
-        Ok(Self { directory: newcomer.nonce, taken: None })
+        Ok(Self { directory: file.nonce, taken: None })
     }
 }
 
-// === impl Newcomer ===
-
-impl Newcomer {
+impl NonceFile {
     fn read(dir: &Path) -> Result<Option<Self>, IdentityError> {
         let failed = |source| IdentityError::Io { what: "read its number", dir: dir.to_owned(), source };
-        match fs::read(dir.join(NEWCOMER_FILE)) {
+        match fs::read(dir.join(JOIN_NONCE_FILE)) {
             Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| failed(error.into())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(failed(error)),
@@ -183,19 +158,17 @@ impl Newcomer {
     }
 }
 
-fn make(dir: &Path) -> Result<(), IdentityError> {
-    let made = fs::create_dir_all_with_mode(dir, 0o700);
-    made.map_err(|source| IdentityError::Io { what: "create the directory", dir: dir.to_owned(), source })
+fn create_dir(dir: &Path) -> Result<(), IdentityError> {
+    let created = fs::create_dir_all_with_mode(dir, 0o700);
+    created.map_err(|source| IdentityError::Io { what: "create the directory", dir: dir.to_owned(), source })
 }
 
 fn write_durably(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     regent_sys::file::replace(&dir.join(name), 0o666, |file| file.write_all(bytes))
 }
 
-// === impl RaftDir ===
-
 impl RaftDir {
-    /// Opens or makes the directory of `member`; `admitted`: the cluster has bound its id to this directory. Blocks.
+    /// Opens or creates the directory of `member`. `admitted` means that the cluster has bound its ID to it. Blocks.
     pub(crate) async fn open(
         dir: &Path,
         member: MemberId,
@@ -203,26 +176,26 @@ impl RaftDir {
         admitted: bool,
     ) -> Result<(Self, Contents), IdentityError> {
         let io_error = |what, source| IdentityError::Io { what, dir: dir.to_owned(), source };
-        make(dir)?;
-        let beside = Identity::read(dir)?;
-        if let Some(beside) = &beside {
-            beside.check(dir, member, cluster)?;
+        create_dir(dir)?;
+        let in_file = Identity::read(dir)?;
+        if let Some(in_file) = &in_file {
+            in_file.check(dir, member, cluster)?;
             if !dir.join(LOG_FILE).exists() {
                 return Err(IdentityError::LogLost { dir: dir.to_owned(), member });
             }
         }
         let (disk, contents) = Disk::open(&dir.join(LOG_FILE))?;
-        let inside: Option<Identity> = match contents.meta.get(RECORD) {
+        let in_log: Option<Identity> = match contents.meta.get(META_KEY) {
             Some(bytes) => {
                 Some(serde_json::from_slice(bytes).map_err(|error| io_error("read the log's identity", error.into()))?)
             }
             None => None,
         };
-        let mut identity = match (inside, &beside) {
-            (Some(inside), _) => inside,
+        let mut identity = match (in_log, &in_file) {
+            (Some(in_log), _) => in_log,
             (None, Some(_)) => return Err(IdentityError::LogLost { dir: dir.to_owned(), member }),
             (None, None) => {
-                let nonce = Newcomer::read(dir)?.map_or_else(rand::random, |newcomer| newcomer.nonce);
+                let nonce = NonceFile::read(dir)?.map_or_else(rand::random, |file| file.nonce);
                 Identity {
                     member,
                     cluster: cluster.to_owned(),
@@ -235,30 +208,28 @@ impl RaftDir {
         };
         identity.check(dir, member, cluster)?;
         if !identity.admitted {
-            // It has taken part in nothing: the id is the newest that it was given.
+            // The member has not taken part in Raft yet, so it can adopt the most recently assigned ID.
             (identity.member, identity.admitted) = (member, admitted);
         }
-        if beside.as_ref().is_some_and(|beside| beside.nonce != identity.nonce) {
+        if in_file.as_ref().is_some_and(|in_file| in_file.nonce != identity.nonce) {
             return Err(IdentityError::LogLost { dir: dir.to_owned(), member });
         }
         let opened = Self { dir: dir.to_owned(), identity, disk: Arc::new(disk) };
-        if beside.as_ref() != Some(&opened.identity) || !contents.meta.contains_key(RECORD) {
+        if in_file.as_ref() != Some(&opened.identity) || !contents.meta.contains_key(META_KEY) {
             opened.save().await?;
         }
         Ok((opened, contents))
     }
 
-    /// Whose directory it is.
     pub(crate) fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// Its file.
     pub(crate) fn disk(&self) -> &Arc<Disk> {
         &self.disk
     }
 
-    /// Notes the cluster's identity when it is first seen, and insists on it ever after.
+    /// Stores the first cluster ID that it sees, and rejects any other afterwards.
     pub(crate) async fn learn_cluster(&mut self, cluster_id: &str) -> Result<(), IdentityError> {
         match &self.identity.cluster_id {
             Some(known) if known == cluster_id => Ok(()),
@@ -270,7 +241,7 @@ impl RaftDir {
         }
     }
 
-    /// From here on the member may vote. Durable when it returns.
+    /// Allows the member to vote. Durable when it returns.
     pub(crate) async fn admit(&mut self) -> Result<(), IdentityError> {
         if self.identity.admitted {
             return Ok(());
@@ -279,17 +250,17 @@ impl RaftDir {
         self.save().await
     }
 
-    /// Others up to this id are not heard any more. Durable when it returns.
-    pub(crate) async fn give_up(&mut self, up_to: MemberId) -> Result<(), IdentityError> {
+    /// Rejects the other members up to this ID from now on. Durable when it returns.
+    pub(crate) async fn declare_lost(&mut self, up_to: MemberId) -> Result<(), IdentityError> {
         self.identity.given_up = up_to;
         self.save().await
     }
 
-    /// Into the log's file first: a directory with the file beside it must have a log.
+    /// Writes to the log file first, because a directory with `identity.json` must have a log.
     async fn save(&self) -> Result<(), IdentityError> {
         let failed = |source| IdentityError::Io { what: "write the identity", dir: self.dir.clone(), source };
         let bytes = serde_json::to_vec(&self.identity).map_err(|error| failed(error.into()))?;
-        self.disk.write(Change::record(RECORD, bytes)).await.map_err(failed)?;
+        self.disk.write(Change::record(META_KEY, bytes)).await.map_err(failed)?;
         let (identity, dir) = (self.identity.clone(), self.dir.clone());
         tokio::task::spawn_blocking(move || identity.write(&dir)).await.map_err(|error| failed(error.into()))?
     }
@@ -335,24 +306,24 @@ mod tests {
         open(dir.path(), 1, "shop").await.unwrap().disk().close();
         fs::remove_file(dir.path().join(LOG_FILE)).unwrap();
         assert!(matches!(open(dir.path(), 1, "shop").await, Err(IdentityError::LogLost { .. })));
-        // An empty log put in its place is no better.
+        // An empty replacement log is refused too.
         Disk::open(&dir.path().join(LOG_FILE)).unwrap().0.close();
         assert!(matches!(open(dir.path(), 1, "shop").await, Err(IdentityError::LogLost { .. })));
     }
 
     #[tokio::test]
-    async fn a_directory_keeps_its_number_and_takes_the_id_that_it_is_given() {
+    async fn directory_keeps_its_nonce_and_accepts_a_new_id_until_admission() {
         let dir = tempfile::tempdir().unwrap();
-        let new = Standing::of(dir.path()).unwrap();
-        assert_eq!((Standing::of(dir.path()).unwrap(), &new.taken), (new.clone(), &None));
+        let new = DirStatus::of(dir.path()).unwrap();
+        assert_eq!((DirStatus::of(dir.path()).unwrap(), &new.taken), (new.clone(), &None));
         let (first, _) = RaftDir::open(dir.path(), MemberId(3), "shop", false).await.unwrap();
         first.disk().close();
-        assert_eq!(Standing::of(dir.path()).unwrap(), new);
-        let (mut given, _) = RaftDir::open(dir.path(), MemberId(4), "shop", false).await.unwrap();
-        given.admit().await.unwrap();
-        given.disk().close();
-        let taken = Standing::of(dir.path()).unwrap();
-        assert_eq!((taken.directory, taken.taken.unwrap().member), (new.directory, MemberId(4)));
+        assert_eq!(DirStatus::of(dir.path()).unwrap(), new);
+        let (mut second, _) = RaftDir::open(dir.path(), MemberId(4), "shop", false).await.unwrap();
+        second.admit().await.unwrap();
+        second.disk().close();
+        let admitted = DirStatus::of(dir.path()).unwrap();
+        assert_eq!((admitted.directory, admitted.taken.unwrap().member), (new.directory, MemberId(4)));
         assert!(matches!(open(dir.path(), 3, "shop").await, Err(IdentityError::Foreign { .. })));
     }
 
@@ -368,7 +339,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn another_cluster_of_the_same_name_is_noticed() {
+    async fn another_cluster_with_the_same_name_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let mut opened = open(dir.path(), 1, "shop").await.unwrap();
         opened.learn_cluster("aaaa").await.unwrap();

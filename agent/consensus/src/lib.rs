@@ -8,16 +8,17 @@
 //!                 └── raft_dir: identity.json, raft.redb
 //! ```
 //!
-//! Architecture invariants: only this crate names openraft and redb; it makes no decision about databases; it never says that a
-//! command was applied when it is not known to be.
+//! Architecture invariants: only this crate uses openraft and redb. It makes no decision about databases. It never reports an
+//! unknown outcome as applied.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::unwrap_used))]
 
+mod compat;
 #[cfg(test)]
 mod compatibility;
 pub mod consensus;
+pub mod decoders;
 pub mod identity;
-pub mod passing;
 pub mod peer;
 mod quorum_loss;
 mod raft;
@@ -26,14 +27,15 @@ mod stalled_disk;
 mod store;
 pub mod tls;
 
+pub use crate::compat::root::*;
 pub use consensus::leadership::Leadership;
 pub use consensus::options::{Options, Timings, UnsafeTimings};
 pub use consensus::propose::ProposeError;
 pub use consensus::view::{PeerRaftView, RaftView};
 pub use consensus::{Consensus, InitialiseError, MembershipError, ReadError, StartError};
-pub use identity::{Identity, IdentityError, Standing};
-pub use peer::ask::ask;
-pub use peer::{CallError, Donation, PeerHandler};
-pub use quorum_loss::{go_on_alone, last_state};
-pub use store::{Agreed, DiskError};
+pub use identity::{DirStatus, Identity, IdentityError};
+pub use peer::by_address::call_address;
+pub use peer::{CallError, CloneStream, PeerHandler};
+pub use quorum_loss::{last_state, recover_quorum};
+pub use store::{AppliedState, DiskError};
 pub use tls::{Holder, PeerName, Tls, TlsError, certs};

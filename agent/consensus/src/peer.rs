@@ -1,9 +1,9 @@
-//! How agents talk to each other: HTTP/1 over mutually authenticated TLS.
+//! The transport between agents: HTTP/1 over mutually authenticated TLS.
 //!
 //! ```text
-//!   Raft ────────► Pulse  link ─┐
-//!   Raft ────────► Append link ─┼──► one listener of the peer ──► Raft, PeerHandler
-//!   agent ───────► Control link ┘
+//!   Raft ────► Heartbeat link ─┐
+//!   Raft ────► Append link ────┼──► one listener of the peer ──► Raft, PeerHandler
+//!   agent ───► Control link ───┘
 //! ```
 //!
 //! Each class has connections of its own, dialled in advance, so that a heartbeat or an order never waits behind an append, a
@@ -11,18 +11,18 @@
 //! another is dialled: no state outlives its connection.
 
 mod address_book;
-pub mod ask;
 mod budget;
+pub mod by_address;
+mod clone_stream;
 mod connection;
-mod donation;
 mod error;
+mod inbound;
 mod link;
 pub(crate) mod network;
 mod peers;
-mod served;
+mod preconnect;
 pub(crate) mod server;
 mod socket;
-mod warm;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -30,42 +30,43 @@ use regent_core::MemberId;
 use regent_core::message::{PeerReply, PeerRequest};
 use tokio::sync::mpsc;
 
+pub use crate::compat::peer::*;
 pub(crate) use address_book::AddressBook;
 pub(crate) use budget::Budgets;
-pub use donation::Donation;
+pub use clone_stream::CloneStream;
 pub use error::CallError;
 pub(crate) use peers::Peers;
-pub(crate) use warm::keep_warm;
+pub(crate) use preconnect::keep_connected;
 
-/// What an agent does with the calls of others.
+/// Handles requests from other agents.
 #[async_trait]
 pub trait PeerHandler: Send + Sync + 'static {
-    /// Answers a call. `from` is taken from the caller's verified certificate; 0 for a newcomer, who sends `Join` only. Dropped when the caller's deadline has passed.
-    /// `Join` for another id than `from` comes from members, who hand it on, and newcomers alone.
-    /// `Propose` never arrives here: this crate answers it.
+    /// `from` comes from the caller's verified certificate. It is 0 for a joining member, which sends only `Join`. The call is
+    /// cancelled at the caller's deadline. A `Join` for an ID other than `from` comes only from a joining member, or from a
+    /// member that forwards it. This crate handles `Propose` itself.
     async fn handle(&self, from: MemberId, request: PeerRequest) -> PeerReply;
 
-    /// Starts to give a copy of the data directory to `from`, in chunks of any size. The channel's bound bounds the memory.
-    /// It is never dropped half-way, so it needs a deadline of its own; a receiver that has hung up shows as a closed channel.
+    /// Starts streaming a clone of the data directory to `from`, in chunks of any size. The channel's capacity limits the memory
+    /// use. The call is never cancelled, so it needs its own deadline. The channel closes if the receiver disconnects.
     ///
     /// # Errors
     ///
-    /// Why there is none, for people.
+    /// A user-facing reason why this member cannot be the donor.
     async fn donate(&self, from: MemberId) -> Result<mpsc::Receiver<std::io::Result<Bytes>>, String>;
 }
 
-/// Which connections a message takes.
+/// The traffic class, which selects a message's connection pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Class {
-    /// A leader's heartbeats, and its word that it hands the leadership on.
-    Pulse,
+    /// Heartbeats and leadership transfers.
+    Heartbeat,
     /// Log entries and snapshots.
     Append,
     /// Calls between agents, and votes.
     Control,
 }
 
-/// A request's deadline in milliseconds, so that the callee stops when nobody waits any more.
+/// A request's timeout in milliseconds, so that the callee stops when the caller has given up.
 pub(crate) const TIMEOUT_HEADER: &str = "x-regent-timeout-ms";
 
 /// Largest body of a Raft message: a snapshot of the replicated state is far below 1 MiB. In a pod an agent has 128 MiB, and a body is
@@ -75,10 +76,8 @@ pub(crate) const RAFT_BODY_MAX: usize = 16 << 20;
 /// Largest body of a call.
 pub(crate) const CONTROL_BODY_MAX: usize = 8 << 20;
 
-// === impl Class ===
-
 impl Class {
-    pub(crate) const ALL: [Self; 3] = [Self::Pulse, Self::Append, Self::Control];
+    pub(crate) const ALL: [Self; 3] = [Self::Heartbeat, Self::Append, Self::Control];
 
     pub(crate) fn body_max(self) -> usize {
         if self == Self::Control { CONTROL_BODY_MAX } else { RAFT_BODY_MAX }

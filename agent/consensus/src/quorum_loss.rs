@@ -1,8 +1,8 @@
 //! Recovery from quorum loss: makes this member the only voter.
 //!
 //! ```text
-//!   … last entry │ "the only voter is this member" │ the command that says so to the cluster's state
-//!                └── agreed on by nobody: written by hand, in a term of its own, while no agent runs on this directory
+//!   … last entry │ "the only voter is this member" │ the command that records this in the cluster state
+//!                └── written without consensus, in a new term, while no agent runs on this directory
 //! ```
 //!
 //! The operator has declared the other members permanently lost. If one returns anyway, its Raft messages are rejected
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use openraft::entry::RaftEntry as _;
 use openraft::storage::{RaftLogReader as _, RaftLogStorage as _, RaftStateMachine as _};
 use openraft::{BasicNode, EntryPayload, Membership};
-use regent_core::state::{Command, LEFT_OUT};
+use regent_core::state::{Command, QUORUM_LOSS_GAP};
 use regent_core::{ClusterState, MemberId};
 
 use crate::consensus::StartError;
@@ -24,16 +24,15 @@ use crate::identity::RaftDir;
 use crate::raft::{Entry, LogId, Vote};
 use crate::store::{LogStore, Machine};
 
-/// The others may have had elections that this member never heard of.
-const TERMS: u64 = 1000;
+/// Skips the terms of elections that this member may have missed.
+const TERM_JUMP: u64 = 1000;
 
-/// Makes `member` the only voter of its cluster. `address` is its own, for other agents; `highest` is the highest id that it knows.
-/// Repeating it does no harm.
+/// Makes `member` the only voter. `address` is its peer address, and `highest` the highest member ID that it knows. Idempotent.
 ///
 /// # Errors
 ///
 /// The directory is another member's, is in use, or cannot be written. Nothing was changed, or it must be repeated.
-pub async fn go_on_alone(
+pub async fn recover_quorum(
     dir: &Path,
     member: MemberId,
     cluster: &str,
@@ -44,39 +43,39 @@ pub async fn go_on_alone(
     let (mut raft_dir, contents) = RaftDir::open(dir, member, cluster, true).await?;
     let disk = Arc::clone(raft_dir.disk());
     let written = async {
-        raft_dir.give_up(MemberId(highest.0 + LEFT_OUT)).await?;
+        raft_dir.declare_lost(MemberId(highest.0 + QUORUM_LOSS_GAP)).await?;
         let mut log = LogStore::new(Arc::clone(&disk), &contents).map_err(failed)?;
         let last = log.get_log_state().await.map_err(failed)?.last_log_id;
         let vote = log.read_vote().await.map_err(failed)?;
         let (Some(last), Some(vote)) = (last, vote) else {
-            let why = "this member belongs to no cluster yet: there is nothing to recover";
-            return Err(failed(io::Error::new(io::ErrorKind::NotFound, why)));
+            let reason = "this member belongs to no cluster yet: there is nothing to recover";
+            return Err(failed(io::Error::new(io::ErrorKind::NotFound, reason)));
         };
-        let term = vote.leader_id.term + TERMS;
+        let term = vote.leader_id.term + TERM_JUMP;
         let nodes = BTreeMap::from([(member.0, BasicNode::new(address))]);
-        let alone = Membership::new(vec![BTreeSet::from([member.0])], nodes).map_err(|error| failed(io::Error::other(error)))?;
-        let at = |step| LogId::new_term_index(term, last.index + step);
-        let entries = [Entry::new_membership(at(1), alone), Entry::new_normal(at(2), Command::GoOnAlone { member })];
-        log.write_by_hand(Vote::new(term, member.0), entries).await.map_err(failed)
+        let voters = Membership::new(vec![BTreeSet::from([member.0])], nodes).map_err(|error| failed(io::Error::other(error)))?;
+        let log_id = |step| LogId::new_term_index(term, last.index + step);
+        let entries = [Entry::new_membership(log_id(1), voters), Entry::new_normal(log_id(2), Command::GoOnAlone { member })];
+        log.write_offline(Vote::new(term, member.0), entries).await.map_err(failed)
     };
     let written = written.await;
     disk.close();
     written
 }
 
-/// What a stopped agent knew last.
+/// The last cluster state that a stopped agent knew.
 ///
 /// # Errors
 /// The log is another member's, is in use, or cannot be read.
 pub async fn last_state(dir: &Path, member: MemberId, cluster: &str) -> Result<ClusterState, StartError> {
     let (raft_dir, contents) = RaftDir::open(dir, member, cluster, true).await?;
     let disk = Arc::clone(raft_dir.disk());
-    let read = async {
-        let (mut machine, _agreed) = Machine::new(Arc::clone(&disk), &contents)?;
-        let kept = machine.get_current_snapshot().await?;
-        let next = kept.as_ref().and_then(|kept| kept.meta.last_log_id).map_or(0, |id| id.index + 1);
-        let mut state = match &kept {
-            Some(kept) => serde_json::from_slice(&kept.snapshot)?,
+    let replay = async {
+        let (mut machine, _receiver) = Machine::new(Arc::clone(&disk), &contents)?;
+        let stored = machine.get_current_snapshot().await?;
+        let next = stored.as_ref().and_then(|stored| stored.meta.last_log_id).map_or(0, |id| id.index + 1);
+        let mut state = match &stored {
+            Some(stored) => serde_json::from_slice(&stored.snapshot)?,
             None => ClusterState::default(),
         };
         for entry in LogStore::new(Arc::clone(&disk), &contents)?.try_get_log_entries(next..).await? {
@@ -86,7 +85,7 @@ pub async fn last_state(dir: &Path, member: MemberId, cluster: &str) -> Result<C
         }
         io::Result::Ok(state)
     };
-    let read = read.await;
+    let replay = replay.await;
     disk.close();
-    read.map_err(|source| StartError::Log { dir: dir.to_owned(), source })
+    replay.map_err(|source| StartError::Log { dir: dir.to_owned(), source })
 }

@@ -23,20 +23,20 @@ use crate::peer::network::Factory;
 use crate::peer::server::Server;
 use crate::peer::{AddressBook, Budgets, PeerHandler, Peers};
 use crate::raft::Raft;
-use crate::store::tests::{Trouble, faulty};
-use crate::store::{Agreed, Disk};
+use crate::store::tests::{DiskFaults, faulty_store};
+use crate::store::{AppliedState, Disk};
 use crate::tls::{Tls, certs};
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// Much longer than a leader may be without its majority.
 const STALL_MS: u64 = 4_000;
-/// Elections are not the matter here, and a busy machine must not cause one.
+/// Long election timeouts, so that a busy machine causes no election.
 const TIMINGS: Timings = Timings { heartbeat_ms: 100, election_min_ms: 5_000, election_max_ms: 6_000 };
 
-struct Nobody;
+struct NoopHandler;
 
 #[async_trait]
-impl PeerHandler for Nobody {
+impl PeerHandler for NoopHandler {
     async fn handle(&self, _: MemberId, _: PeerRequest) -> PeerReply {
         PeerReply::Done
     }
@@ -48,7 +48,7 @@ impl PeerHandler for Nobody {
 
 struct Member {
     raft: Raft,
-    trouble: Trouble,
+    faults: DiskFaults,
     disk: Arc<Disk>,
 }
 
@@ -63,97 +63,97 @@ async fn members(tasks: &mut JoinSet<()>) -> Vec<Member> {
         listeners.push((MemberId(id), listener));
     }
     let mut members = Vec::new();
-    for (own, listener) in listeners {
-        let files = certs::files(dir.path(), own);
+    for (own_id, listener) in listeners {
+        let files = certs::files(dir.path(), own_id);
         let tls = Tls::load(&files.ca, &files.cert, &files.key).unwrap();
-        let peers = Arc::new(Peers::new(own, tls.clone(), Arc::new(AddressBook::default()), SOON));
-        let (trouble, log, machine, disk) = faulty();
-        let (_, agreed) = watch::channel(Agreed::default());
+        let peers = Arc::new(Peers::new(own_id, tls.clone(), Arc::new(AddressBook::default()), TIMEOUT));
+        let (faults, log, machine, disk) = faulty_store();
+        let (_, applied) = watch::channel(AppliedState::default());
         let config = Arc::new(TIMINGS.config("shop").validate().unwrap());
-        let factory = Factory { peers: Arc::clone(&peers), append_timeout: SOON };
-        let raft = Raft::new(own.0, config, factory, log.clone(), machine).await.unwrap();
+        let factory = Factory { peers: Arc::clone(&peers), append_timeout: TIMEOUT };
+        let raft = Raft::new(own_id.0, config, factory, log.clone(), machine).await.unwrap();
         let (_, leadership) = watch::channel(Leadership::unknown());
         let server = Server {
             tls,
             raft: crate::raft::CurrentRaft::new(raft.clone()),
             log,
-            handler: Arc::new(Nobody),
-            proposer: Proposer { own, raft: crate::raft::CurrentRaft::new(raft.clone()), peers, leadership },
-            dead_after: SOON,
+            handler: Arc::new(NoopHandler),
+            proposer: Proposer { own_id, raft: crate::raft::CurrentRaft::new(raft.clone()), peers, leadership },
+            dead_after: TIMEOUT,
             budgets: Budgets::default(),
             admitted: Arc::new(AtomicBool::new(true)),
-            given_up: MemberId(0),
-            agreed,
-            heard: tokio::sync::watch::Sender::new(tokio::time::Instant::now()),
+            lost_up_to: MemberId(0),
+            applied,
+            leader_contact: tokio::sync::watch::Sender::new(tokio::time::Instant::now()),
         };
         tasks.spawn(Arc::new(server).run(listener));
-        members.push(Member { raft, trouble, disk });
+        members.push(Member { raft, faults, disk });
     }
     members[0].raft.initialize(nodes).await.unwrap();
     for member in &members {
-        member.raft.wait(Some(SOON)).current_leader(1, "the first member leads").await.unwrap();
+        member.raft.wait(Some(TIMEOUT)).current_leader(1, "the first member leads").await.unwrap();
     }
-    // It leads a moment before a majority has confirmed it.
+    // It becomes the leader shortly before a majority confirms it.
     let confirmed = async {
         while members[0].raft.client_write(Command::Pause { paused: true }).await.is_err() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(SOON, confirmed).await.unwrap();
+    tokio::time::timeout(TIMEOUT, confirmed).await.unwrap();
     members
 }
 
-async fn end(members: Vec<Member>) {
+async fn shut_down(members: Vec<Member>) {
     for member in members {
-        member.trouble.stall_ms.store(0, Ordering::SeqCst);
+        member.faults.stall_ms.store(0, Ordering::SeqCst);
         member.raft.shutdown().await.unwrap();
         member.disk.close();
     }
 }
 
 /// How long it takes a majority to confirm the leader.
-async fn confirmed(leader: &Raft) -> Duration {
-    let begin = Instant::now();
+async fn confirm_latency(leader: &Raft) -> Duration {
+    let started = Instant::now();
     leader.ensure_linearizable(ReadPolicy::ReadIndex).await.unwrap();
-    begin.elapsed()
+    started.elapsed()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_keeps_its_majority_while_the_disks_of_all_others_stall() {
+async fn leader_keeps_its_majority_while_all_follower_disks_stall() {
     let mut tasks = JoinSet::new();
     let members = members(&mut tasks).await;
     for member in &members[1..] {
-        member.trouble.stall_ms.store(STALL_MS, Ordering::SeqCst);
+        member.faults.stall_ms.store(STALL_MS, Ordering::SeqCst);
     }
     let leader = members[0].raft.clone();
     let proposed = tokio::spawn(async move { leader.client_write(Command::Pause { paused: false }).await });
-    // Both have it, and neither has it on disk.
+    // Both followers have the entry in memory, but not on disk.
     let last = members[0].raft.metrics().borrow_watched().last_log_index.max(Some(1));
     for member in &members[1..] {
-        member.raft.wait(Some(SOON)).metrics(|seen| seen.last_log_index >= last, "it has the entry").await.unwrap();
+        member.raft.wait(Some(TIMEOUT)).metrics(|metrics| metrics.last_log_index >= last, "it has the entry").await.unwrap();
     }
     for _ in 0..3 {
-        let took = confirmed(&members[0].raft).await;
-        assert!(took < Duration::from_millis(STALL_MS / 2), "{took:?}");
+        let latency = confirm_latency(&members[0].raft).await;
+        assert!(latency < Duration::from_millis(STALL_MS / 2), "{latency:?}");
     }
     assert!(!proposed.is_finished(), "an entry that is on one disk of three was acknowledged");
     proposed.await.unwrap().unwrap();
-    end(members).await;
+    shut_down(members).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_own_disk_stalls_while_it_purges_its_log_keeps_its_majority() {
+async fn leader_keeps_its_majority_while_its_disk_stalls_in_a_log_purge() {
     let mut tasks = JoinSet::new();
     let members = members(&mut tasks).await;
     let leader = &members[0].raft;
     leader.trigger().snapshot().await.unwrap();
-    leader.wait(Some(SOON)).metrics(|seen| seen.snapshot.is_some(), "a snapshot").await.unwrap();
-    members[0].trouble.stall_ms.store(STALL_MS, Ordering::SeqCst);
+    leader.wait(Some(TIMEOUT)).metrics(|metrics| metrics.snapshot.is_some(), "a snapshot").await.unwrap();
+    members[0].faults.stall_ms.store(STALL_MS, Ordering::SeqCst);
     leader.trigger().purge_log(1).await.unwrap();
     while leader.metrics().borrow_watched().purged.is_none() {
-        let took = confirmed(leader).await;
-        assert!(took < Duration::from_millis(STALL_MS / 2), "{took:?}");
+        let latency = confirm_latency(leader).await;
+        assert!(latency < Duration::from_millis(STALL_MS / 2), "{latency:?}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    end(members).await;
+    shut_down(members).await;
 }

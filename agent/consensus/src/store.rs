@@ -20,5 +20,5 @@ pub(crate) mod tests;
 pub(crate) use disk::Disk;
 pub use disk::DiskError;
 pub(crate) use log::LogStore;
-pub use machine::Agreed;
+pub use machine::AppliedState;
 pub(crate) use machine::Machine;

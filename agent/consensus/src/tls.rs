@@ -1,7 +1,7 @@
 //! Peer TLS: the agent's identity and trusted CAs.
 //!
-//! The name that counts is the URI in a certificate (see `regent-certs`): both sides read it from the verified certificate, never from
-//! a message. The DNS name is there because rustls checks one.
+//! A peer's identity is the URI in its certificate (see `regent-certs`). Both sides read it from the verified certificate, never
+//! from a message. The DNS name exists only because rustls checks one.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
@@ -38,74 +38,45 @@ enum Source {
 #[derive(Clone)]
 struct Configs {
     /// Grows with each reload.
-    edition: u64,
+    revision: u64,
     view: Arc<CertificateView>,
-    /// Whom we believe.
+    /// The trusted CAs.
     anchors: Arc<[CertificateDer<'static>]>,
     server: Arc<ServerConfig>,
-    /// For the API: a client may come without a certificate.
+    /// For the API, where client certificates are optional.
     api: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     /// For connections to whichever member listens at an address.
-    stranger: Arc<ClientConfig>,
+    any_member: Arc<ClientConfig>,
 }
 
 /// Certificates that cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A file cannot be read or is no PEM of the right kind.
+    /// A file cannot be read, or is not the expected kind of PEM.
     #[error("read {what} from {}: {reason}", .path.display())]
     Unreadable {
         /// What was expected.
         what: &'static str,
-        /// Where.
         path: PathBuf,
-        /// Why not.
         reason: String,
     },
-    /// The certificate is not signed by the CA.
     #[error("{} is not signed by the CA in {}: use certificate and CA of the same cluster", .cert.display(), .ca.display())]
-    WrongCa {
-        /// The certificate.
-        cert: PathBuf,
-        /// The CA.
-        ca: PathBuf,
-    },
-    /// The certificate is not valid today.
+    WrongCa { cert: PathBuf, ca: PathBuf },
     #[error("{} is expired or not valid yet: renew it, or set this machine's clock", .0.display())]
     NotValidNow(PathBuf),
-    /// The key is of another certificate.
     #[error("{} is not the key of {}: use a matching certificate and key", .key.display(), .cert.display())]
-    WrongKey {
-        /// The key.
-        key: PathBuf,
-        /// The certificate.
-        cert: PathBuf,
-    },
-    /// The certificate does not say whose it is.
+    WrongKey { key: PathBuf, cert: PathBuf },
     #[error("{} has no name spiffe://regent/<cluster>/<member id>: create it with `regent certs`", .0.display())]
     NoName(PathBuf),
-    /// After a reload the certificate names somebody else.
+    /// The reloaded certificate has another identity.
     #[error("{} now names {found}, this agent is {own}", .path.display())]
-    OtherName {
-        /// The certificate.
-        path: PathBuf,
-        /// Whom it names.
-        found: PeerName,
-        /// Who this agent is.
-        own: PeerName,
-    },
-    /// It cannot be issued.
+    OtherName { path: PathBuf, found: PeerName, own: PeerName },
     #[error("issue this agent's certificate: {0}")]
     Issue(#[from] certs::CertsError),
-    /// rustls refuses it.
+    /// rustls rejects the certificate or key.
     #[error("use {}: {reason}", .path.display())]
-    Refused {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        reason: String,
-    },
+    Refused { path: PathBuf, reason: String },
 }
 
 /// Makes ring the provider of this process, unless one is installed already.
@@ -113,14 +84,8 @@ pub fn install_provider() {
     let _ = rustls::crypto::ring::default_provider().install_default();
 }
 
-// === impl Tls ===
-
 impl Tls {
     /// Loads the CA, the certificate and its key, and checks that they belong together and are valid now.
-    ///
-    /// # Errors
-    ///
-    /// See [`TlsError`]; each says which file and what to do.
     pub fn load(ca: &Path, cert: &Path, key: &Path) -> Result<Self, TlsError> {
         Self::from_source(Source::Files([ca.to_owned(), cert.to_owned(), key.to_owned()]))
     }
@@ -129,7 +94,7 @@ impl Tls {
     ///
     /// # Errors
     ///
-    /// See [`TlsError`]: CA or key cannot be read, or do not belong together.
+    /// The CA or its key cannot be read, or they do not match.
     pub fn issue(ca: &Path, ca_key: &Path, cluster: &str, holder: Holder) -> Result<Self, TlsError> {
         let name = PeerName { cluster: cluster.to_owned(), holder };
         Self::from_source(Source::Issued { ca: ca.to_owned(), ca_key: ca_key.to_owned(), name })
@@ -145,20 +110,20 @@ impl Tls {
     ///
     /// # Errors
     ///
-    /// As [`Tls::load`]; besides, the name must not change.
+    /// Like [`Tls::load`], and also if the identity has changed.
     pub fn reload(&self) -> Result<(), TlsError> {
         let (found, configs) = read(&self.source)?;
         if found != self.own {
             return Err(TlsError::OtherName { path: self.source.path().to_owned(), found, own: self.own.clone() });
         }
         if let Ok(mut slot) = self.configs.write() {
-            let edition = slot.edition + 1;
-            *slot = Configs { edition, ..configs };
+            let revision = slot.revision + 1;
+            *slot = Configs { revision, ..configs };
         }
         Ok(())
     }
 
-    /// The files that it is read from.
+    /// The files that a reload reads.
     #[must_use]
     pub fn files(&self) -> Vec<PathBuf> {
         match &*self.source {
@@ -167,19 +132,19 @@ impl Tls {
         }
     }
 
-    /// What is told of it.
+    /// The certificate's status: expiry, issuer and trusted CAs.
     #[must_use]
     pub fn view(&self) -> Arc<CertificateView> {
         self.current().view
     }
 
-    /// Whom the own certificate names.
+    /// The identity in this agent's certificate.
     #[must_use]
     pub fn own(&self) -> &PeerName {
         &self.own
     }
 
-    /// The member that the own certificate names; `None` for `regentctl`.
+    /// The member ID in the certificate; `None` for `regentctl`.
     #[must_use]
     pub fn member(&self) -> Option<MemberId> {
         self.own.member()
@@ -191,30 +156,30 @@ impl Tls {
         Arc::clone(&self.current().server)
     }
 
-    /// The same, with the number of its edition.
-    pub(crate) fn server_edition(&self) -> (u64, Arc<ServerConfig>) {
+    pub(crate) fn server_with_revision(&self) -> (u64, Arc<ServerConfig>) {
         let current = self.current();
-        (current.edition, current.server)
+        (current.revision, current.server)
     }
 
-    /// Changes with each reload: whoever was believed before is to be looked at again.
+    /// Changes with each reload. Peers that were verified earlier must then be verified again.
     #[must_use]
-    pub fn edition(&self) -> u64 {
-        self.configs.read().unwrap_or_else(std::sync::PoisonError::into_inner).edition
+    pub fn revision(&self) -> u64 {
+        self.configs.read().unwrap_or_else(std::sync::PoisonError::into_inner).revision
     }
 
-    /// Whether a certificate that was believed at a handshake still is.
+    /// Checks that a certificate accepted at an earlier handshake is still trusted.
     ///
     /// # Errors
     ///
-    /// In words: the CA was replaced, or the certificate has ended.
+    /// The CA was replaced, or the certificate has expired.
     pub fn check_peer(&self, chain: &[CertificateDer<'_>]) -> Result<(), String> {
         let checked = verify(&self.current().anchors, chain).map_err(|error| error.to_string());
-        checked
-            .map_err(|why| format!("this certificate is no longer trusted ({why}): use one signed by the cluster's current CA"))
+        checked.map_err(|error| {
+            format!("this certificate is no longer trusted ({error}): use one signed by the cluster's current CA")
+        })
     }
 
-    /// For the API: clients may come without a certificate; one that they show must be of the same CA.
+    /// For the API. Client certificates are optional, but must be signed by the same CA.
     #[must_use]
     pub fn api_config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.current().api)
@@ -226,17 +191,17 @@ impl Tls {
         Arc::clone(&self.current().client)
     }
 
-    /// For connections to an address of which it is not known whose it is; the caller looks at [`Tls::peer_name`] afterwards.
+    /// For an address whose member ID is unknown. The caller must check [`Tls::peer_name`] afterwards.
     #[must_use]
-    pub(crate) fn stranger_config(&self) -> Arc<ClientConfig> {
-        Arc::clone(&self.current().stranger)
+    pub(crate) fn any_member_config(&self) -> Arc<ClientConfig> {
+        Arc::clone(&self.current().any_member)
     }
 
-    /// The name in the certificate of the other side of a finished handshake, if it is of this cluster.
+    /// The peer's identity after a completed handshake.
     ///
     /// # Errors
     ///
-    /// In words: there is no certificate, no name in it, or another cluster's.
+    /// The certificate is missing, has no Regent name, or belongs to another cluster.
     pub fn peer_name(&self, certificates: Option<&[CertificateDer<'_>]>) -> Result<PeerName, String> {
         let leaf = certificates.and_then(<[_]>::first).ok_or("the peer presented no certificate")?;
         let name = PeerName::of(leaf).ok_or("the peer's certificate has no name spiffe://regent/…")?;
@@ -247,7 +212,7 @@ impl Tls {
     }
 
     fn current(&self) -> Configs {
-        // A poisoned lock still holds a whole value.
+        // A poisoned lock still holds a consistent value.
         self.configs.read().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
     }
 }
@@ -257,8 +222,6 @@ impl std::fmt::Debug for Tls {
         f.debug_struct("Tls").field("own", &self.own).field("source", &self.source).finish_non_exhaustive()
     }
 }
-
-// === impl Source ===
 
 impl Source {
     /// The file to name in messages about the certificate.
@@ -275,12 +238,11 @@ impl Source {
         }
     }
 
-    /// Certificate chain and key.
-    fn pair(&self) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
+    fn chain_and_key(&self) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
         match self {
             Self::Files([_, cert, key]) => {
-                let private = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable("a private key", key, &error))?;
-                Ok((certificates("a certificate", cert)?, private))
+                let private_key = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable("a private key", key, &error))?;
+                Ok((certificates("a certificate", cert)?, private_key))
             }
             Self::Issued { ca, ca_key, name } => {
                 let certs::Issued { chain, key } = certs::issue(ca, ca_key, name)?;
@@ -289,7 +251,6 @@ impl Source {
         }
     }
 
-    /// The key does not fit the certificate.
     fn wrong_key(&self) -> TlsError {
         match self {
             Self::Files([_, cert, key]) => TlsError::WrongKey { key: key.clone(), cert: cert.clone() },
@@ -302,14 +263,14 @@ fn read(source: &Source) -> Result<(PeerName, Configs), TlsError> {
     let (ca, cert) = (source.ca(), source.path());
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let anchors = certificates("a CA certificate", ca)?;
-    let (chain, private) = source.pair()?;
+    let (chain, private_key) = source.chain_and_key()?;
     check_chain(&anchors, &chain, ca, cert).map_err(|error| match (source, error) {
-        // It was made this moment: the key is not the CA's.
+        // The certificate was just issued, so the signing key does not belong to the CA.
         (Source::Issued { .. }, TlsError::WrongCa { .. }) => source.wrong_key(),
         (_, error) => error,
     })?;
     let own = chain.first().and_then(PeerName::of).ok_or_else(|| TlsError::NoName(cert.to_owned()))?;
-    CertifiedKey::from_der(chain.clone(), private.clone_key(), &provider).map_err(|error| match error {
+    CertifiedKey::from_der(chain.clone(), private_key.clone_key(), &provider).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => source.wrong_key(),
         other => TlsError::Refused { path: cert.to_owned(), reason: other.to_string() },
     })?;
@@ -328,9 +289,9 @@ fn read(source: &Source) -> Result<(PeerName, Configs), TlsError> {
             .with_safe_default_protocol_versions()
             .map_err(|error| refused(cert, error.to_string()))?
             .with_client_cert_verifier(verifier)
-            .with_single_cert(chain.clone(), private.clone_key())
+            .with_single_cert(chain.clone(), private_key.clone_key())
             .map_err(|error| refused(cert, error.to_string()))?;
-        // Each session that could be resumed holds a caller's certificates: a third of a MB, to save a millisecond now and then.
+        // No session resumption: the cached client certificates take a third of a MB, to save an occasional millisecond.
         (config.session_storage, config.send_tls13_tickets) = (Arc::new(rustls::server::NoServerSessionStorage {}), 0);
         Ok::<_, TlsError>(Arc::new(config))
     };
@@ -339,41 +300,41 @@ fn read(source: &Source) -> Result<(PeerName, Configs), TlsError> {
         .with_safe_default_protocol_versions()
         .map_err(|error| refused(cert, error.to_string()))?
         .with_root_certificates(Arc::clone(&roots))
-        .with_client_auth_cert(chain, private)
+        .with_client_auth_cert(chain, private_key)
         .map_err(|error| refused(cert, error.to_string()))?;
     client.resumption = rustls::client::Resumption::disabled();
-    let mut stranger = client.clone();
-    stranger.dangerous().set_certificate_verifier(Arc::new(SignedBy::new(roots, &provider, names_member)));
+    let mut any_member = client.clone();
+    any_member.dangerous().set_certificate_verifier(Arc::new(SignedBy::new(roots, &provider, names_member)));
     let anchors = anchors.into();
-    Ok((own, Configs { edition: 0, view, anchors, server, api, client: Arc::new(client), stranger: Arc::new(stranger) }))
+    Ok((own, Configs { revision: 0, view, anchors, server, api, client: Arc::new(client), any_member: Arc::new(any_member) }))
 }
 
-/// A newcomer knows addresses, not ids: any member's certificate is as good as another's.
+/// A joining member knows addresses but no IDs, so it accepts any member's certificate.
 fn names_member(certificate: &CertificateDer<'_>) -> bool {
     PeerName::of(certificate).is_some_and(|name| name.member().is_some())
 }
 
-/// What others may know of a certificate and of those whom its holder believes.
+/// The public status of a certificate and of the CAs that its holder trusts.
 fn view(anchors: &[CertificateDer<'static>], chain: &[CertificateDer<'static>]) -> Result<CertificateView, TlsError> {
-    let mut believes: Vec<String> = Vec::new();
+    let mut trusted: Vec<String> = Vec::new();
     for anchor in anchors {
-        let key = certs::key_of(anchor)?;
-        if !believes.contains(&key) {
-            believes.push(key);
+        let key = certs::key_fingerprint(anchor)?;
+        if !trusted.contains(&key) {
+            trusted.push(key);
         }
     }
-    let (leaf, links) = (chain.first(), chain.get(1..).unwrap_or_default());
-    let signed_by = leaf.and_then(|leaf| certs::signed_by(leaf, anchors.iter().chain(links))).unwrap_or_default();
-    let ends = chain.iter().chain(anchors.first()).map(certs::ends).collect::<Result<Vec<_>, _>>()?;
-    Ok(CertificateView { ends: ends.into_iter().min().unwrap_or_default(), signed_by, believes })
+    let (leaf, cross) = (chain.first(), chain.get(1..).unwrap_or_default());
+    let signed_by = leaf.and_then(|leaf| certs::signed_by(leaf, anchors.iter().chain(cross))).unwrap_or_default();
+    let expiries = chain.iter().chain(anchors.first()).map(certs::expires_at).collect::<Result<Vec<_>, _>>()?;
+    Ok(CertificateView { ends: expiries.into_iter().min().unwrap_or_default(), signed_by, believes: trusted })
 }
 
 fn certificates(what: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let read: Result<Vec<_>, _> = match CertificateDer::pem_file_iter(path) {
+    let parsed: Result<Vec<_>, _> = match CertificateDer::pem_file_iter(path) {
         Ok(found) => found.collect(),
         Err(error) => Err(error),
     };
-    let found = read.map_err(|error| unreadable(what, path, &error))?;
+    let found = parsed.map_err(|error| unreadable(what, path, &error))?;
     if found.is_empty() {
         return Err(TlsError::Unreadable { what, path: path.to_owned(), reason: "there is none".to_owned() });
     }
@@ -393,7 +354,7 @@ fn verify(anchors: &[CertificateDer<'_>], chain: &[CertificateDer<'_>]) -> Resul
     leaf.verify_for_usage(algorithms, &trusted, others, UnixTime::now(), usage, None, None).map(drop)
 }
 
-/// Our own certificate as a peer would check it, so that a mistake shows at start and not at the first connection.
+/// Verifies this agent's certificate as a peer would, so that a mistake shows at startup and not at the first connection.
 fn check_chain(anchors: &[CertificateDer<'_>], chain: &[CertificateDer<'_>], ca: &Path, cert: &Path) -> Result<(), TlsError> {
     match verify(anchors, chain) {
         Ok(()) => Ok(()),

@@ -1,20 +1,20 @@
-//! Alone in its process, whose memory it measures.
+//! Streams a data copy from a donor. The test has its own process, because it measures the memory use.
 
 #![allow(clippy::unwrap_used, dead_code, unreachable_pub)]
 
 #[path = "cluster/harness.rs"]
 mod harness;
 
-use harness::{Cluster, SOON, rss_kib};
+use harness::{Cluster, TIMEOUT, rss_kib};
 use regent_consensus::CallError;
 use regent_core::MemberId;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fifty_megabytes_are_donated_in_bounded_memory() {
+async fn donor_streams_fifty_megabytes_in_bounded_memory() {
     let cluster = Cluster::new(3, 3).await;
     let before = rss_kib();
-    let mut donation = cluster.member(2).fetch_donation(MemberId(1), SOON).await.unwrap();
-    let (mut bytes, mut most) = (0_usize, 0);
+    let mut donation = cluster.member(2).fetch_clone(MemberId(1), TIMEOUT).await.unwrap();
+    let (mut bytes, mut peak_kib) = (0_usize, 0);
     while let Some(chunk) = donation.chunk().await.unwrap() {
         bytes += chunk.len();
         if bytes == chunk.len() {
@@ -22,12 +22,12 @@ async fn fifty_megabytes_are_donated_in_bounded_memory() {
             tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
             cluster.leader().await;
         }
-        most = most.max(rss_kib().saturating_sub(before));
+        peak_kib = peak_kib.max(rss_kib().saturating_sub(before));
     }
     assert_eq!(bytes, 800 << 16);
-    println!("donated {} MiB, memory grew by {most} KiB at most", bytes >> 20);
-    assert!(most < 24 << 10, "{most} KiB");
-    let error = cluster.member(1).fetch_donation(MemberId(2), SOON).await.unwrap_err();
+    println!("donated {} MiB, memory grew by {peak_kib} KiB at most", bytes >> 20);
+    assert!(peak_kib < 24 << 10, "{peak_kib} KiB");
+    let error = cluster.member(1).fetch_clone(MemberId(2), TIMEOUT).await.unwrap_err();
     assert!(matches!(&error, CallError::Refused { reason, .. } if reason.contains("nothing for m1")), "{error}");
     cluster.shutdown().await;
 }

@@ -2,50 +2,51 @@
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::compat::names::backup::*;
 use crate::ids::MemberId;
 use crate::message::{Role, ServerStatus};
 use crate::position::Position;
 use crate::view::{ClusterView, MemberView};
 
-/// What `GET /backups` answers: how the backups of a cluster are, as its primary's archive process knows it. Instants are ms since 1970.
+/// The reply to `GET /backups`, as known to the primary's archiver. Timestamps are Unix time in ms.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupStatus {
     /// When this was written.
     pub at_ms: u64,
-    /// Where the backups are.
+    /// The location of the backup repository.
     pub store: String,
-    /// Whether this process stores the log: only the one beside the primary does.
+    /// Whether this process archives the WAL or binlog. Only the primary's archiver does.
     pub archives: bool,
-    /// The newest instant to which the database can be brought.
+    /// The latest restorable point in time.
     pub restorable_ms: Option<u64>,
-    /// All instants that can be had: spans, oldest first. Between two is a gap.
+    /// The restorable time ranges, oldest first. Archive gaps separate them.
     pub window: Vec<(u64, u64)>,
-    /// All finished bases, oldest first; those of data that a restore has replaced before the others.
+    /// The finished base backups, oldest first. Those of data replaced by a restore come before the others.
     pub bases: Vec<BaseStatus>,
-    /// How much of the log is in the store: whoever may become primary keeps all beyond it.
+    /// The archived position. Every promotion candidate retains the WAL or binlog after it.
     pub stored: Option<Position>,
-    /// Everything that was acknowledged before this instant is.
+    /// Every write acknowledged before this time is archived.
     pub stored_ms: Option<u64>,
-    /// Free where this member's server has its log, bytes.
+    /// Free space on this member's WAL or binlog volume, in bytes.
     pub log_room: Option<u64>,
-    /// What everything takes in the store, bytes.
+    /// The total size in the repository.
     pub stored_bytes: u64,
-    /// What this member has asked of the store.
+    /// This member's requests to the repository.
     pub requests: Requests,
-    /// Gaps in the log of the data that the cluster has, within `keep.days`. Between older bases there is none by intent.
+    /// Archive gaps in the current data within `keep.days`. Older WAL or binlog is deleted on purpose.
     pub gaps: u32,
-    /// Bases that were planned within those days, and how many of those there are.
+    /// Base backups scheduled within `keep.days`.
     pub planned: u64,
-    /// See [`BackupStatus::planned`].
+    /// How many of the scheduled base backups exist.
     pub made: u64,
-    /// The log is of no use before a new base is there: the next one is made at once.
+    /// The archive is unusable until there is a new base backup, so one starts immediately.
     pub needs_base: bool,
-    /// What is being done beside the log; empty: nothing.
+    /// The running task other than archiving, or empty.
     pub doing: String,
-    /// Whether this member keeps the data that it had before a restore in place.
+    /// Whether this member retains its pre-restore data.
     pub kept: bool,
-    /// What a person should mend; empty: nothing.
+    /// An error that needs the operator's attention, or empty.
     pub trouble: String,
     /// The latest restore drill, or a later restore that failed.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -89,26 +90,20 @@ pub struct Drill {
     pub error: String,
 }
 
-/// Requests to a store since the archive process was started, by kind: stores charge for each.
+/// Repository requests since the archiver started, by kind. Object stores charge for each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Requests {
-    /// Something was stored.
     pub put: u64,
-    /// Something was read.
     pub get: u64,
-    /// Up to 1000 names were asked for.
+    /// Each lists up to 1000 names.
     pub list: u64,
-    /// Something was removed.
     pub delete: u64,
 }
 
-// === impl Requests ===
-
 impl Requests {
-    /// Both together.
     #[must_use]
-    pub fn and(self, other: Self) -> Self {
+    pub fn plus(self, other: Self) -> Self {
         Self {
             put: self.put + other.put,
             get: self.get + other.get,
@@ -118,112 +113,108 @@ impl Requests {
     }
 }
 
-// === impl BackupStatus ===
-
 impl BackupStatus {
-    /// The newest usable base of the data that the cluster has.
+    /// The newest usable base backup of the cluster's current data.
     #[must_use]
     pub fn newest(&self) -> Option<&BaseStatus> {
         self.bases.iter().rfind(|base| base.is_usable())
     }
 }
 
-/// What `GET /restore` answers: how far a restore in place is that this member was asked for.
+/// The reply to `GET /restore`: the progress of an in-place restore on this member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RestoreStatus {
-    /// Which one it is, as the answer to its wish named it; empty: an older agent does not tell.
+    /// The ID that the restore request returned. Empty from an older agent.
     pub id: String,
-    /// What was asked for.
+    /// The requested recovery target.
     pub wish: String,
-    /// What is being done; empty: nothing.
+    /// The current step, or empty.
     pub doing: String,
-    /// Whether it has ended.
+    /// Whether the restore has finished.
     pub over: bool,
-    /// Why it has failed; the cluster has the data that it had.
+    /// Why the restore failed. The cluster's data are then unchanged.
     pub error: String,
-    /// When it ended, ms since 1970; 0 where that is not known.
+    /// Unix time in ms, or 0 if unknown.
     pub ended_ms: u64,
-    /// The newest of what was said meanwhile.
+    /// The latest progress message.
     pub said: String,
-    /// Whether this member keeps the data that it had before.
+    /// Whether this member retains its pre-restore data.
     pub kept: bool,
-    /// The step of an upgrade that was asked for, if it was one.
+    /// The requested step, if this is a major upgrade.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<UpgradeStep>,
-    /// The last rehearsal of an upgrade here.
+    /// The last upgrade rehearsal on this member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rehearsal: Option<Rehearsal>,
 }
 
-/// How an upgrade of PostgreSQL's data to another major version went on a copy.
+/// The result of a trial PostgreSQL major upgrade on a copy of the data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Rehearsal {
-    /// The major version that the data have.
+    /// The current major version.
     pub from: u32,
-    /// The one that they come to.
+    /// The target major version.
     pub to: u32,
-    /// How long nobody could write, s.
+    /// The write downtime.
     pub seconds: u64,
     /// When it ended, ms since 1970.
     pub at_ms: u64,
-    /// What stands against it; empty: nothing.
+    /// What prevents the upgrade, or empty.
     pub error: String,
 }
 
-/// The data that a cluster is to have.
+/// The recovery target, or another action on the cluster's data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum RestoreWish {
-    /// What was committed up to this instant.
+pub enum RestoreAction {
+    /// Everything committed up to this point in time.
     At(String),
     /// Everything before this transaction.
     Before(String),
     /// Everything that was archived.
     Latest,
-    /// Those before the last restore. One that is under way is given up.
+    /// Roll back the last restore, or cancel a running one.
     Undo,
-    /// Those that there are: what was kept of the time before a restore goes.
+    /// Confirm the restore and delete the pre-restore data.
     Done,
-    /// Those that there are, in the major version of the pod's image (PostgreSQL).
+    /// Upgrade the current data to the major version of the pod's image (PostgreSQL).
     Upgrade(UpgradeStep),
 }
 
-/// On the way to another major version.
+/// A step of a major upgrade.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum UpgradeStep {
-    /// On a copy, which goes again.
+    /// Try the upgrade on a temporary copy.
     Rehearse,
-    /// The data are copied, and their server is stopped then.
+    /// Copy the data. The server is stopped afterwards.
     Begin,
-    /// It is stopped: the agent alone says so.
+    /// Finish after the server has stopped. Only the agent requests this.
     End,
 }
 
-/// One complete copy.
+/// The status of one base backup or dump.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BaseStatus {
-    /// Its name.
     pub id: String,
-    /// The first instant to which it can be brought.
+    /// The earliest point in time restorable from it.
     pub at_ms: u64,
-    /// Who made it.
+    /// The member that took it.
     pub member: String,
     /// Size of its files, bytes.
     pub bytes: u64,
-    /// What it takes in the store, bytes.
+    /// Size in the repository, bytes.
     pub stored: u64,
-    /// Whether it was tried out after it had been stored.
+    /// Whether it was tested after the upload.
     pub verified: bool,
-    /// Whether it is encrypted.
     pub encrypted: bool,
-    /// Whose data it has, where a restore has replaced them, as `--founding` is told; empty: those that the cluster has.
+    /// The backup history ID (`--founding`) if a restore has replaced these data. Empty for the current data.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub founding: String,
-    /// What the server said of its version that it was made of; empty: an older agent does not tell.
+    /// The version of the server that was backed up. Empty from an older agent.
     pub version: String,
     /// Why no restore can start from it. Empty if one can.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -249,10 +240,8 @@ pub struct RestoreOptions {
     pub hold_events: bool,
 }
 
-// === impl UpgradeStep ===
-
 impl UpgradeStep {
-    /// As requests and options say it.
+    /// The name used in requests and options.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -272,9 +261,9 @@ impl std::str::FromStr for UpgradeStep {
     }
 }
 
-/// Who makes a base: a healthy replica, always the same one as long as it is; the primary where there is none.
+/// The member that takes base backups: always the same replica while it is healthy, or the primary if none is.
 #[must_use]
-pub fn maker(view: &ClusterView) -> Option<MemberId> {
+pub fn backup_member(view: &ClusterView) -> Option<MemberId> {
     let healthy = |member: &&MemberView| {
         member.role == Role::Replica
             && member.server == ServerStatus::Running
@@ -289,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_healthy_replica_makes_the_backup_and_the_primary_only_where_there_is_none() {
+    fn backup_runs_on_healthy_replica_and_falls_back_to_primary() {
         let member = |id, role, why_not: &str| MemberView {
             id: MemberId(id),
             role,
@@ -299,8 +288,8 @@ mod tests {
         };
         let members = vec![member(1, Role::Primary, ""), member(2, Role::Replica, ""), member(3, Role::Replica, "copying")];
         let mut view = ClusterView { primary: Some(MemberId(1)), members, ..ClusterView::default() };
-        assert_eq!(maker(&view), Some(MemberId(2)));
+        assert_eq!(backup_member(&view), Some(MemberId(2)));
         view.members[1].server = ServerStatus::Stopped;
-        assert_eq!(maker(&view), Some(MemberId(1)));
+        assert_eq!(backup_member(&view), Some(MemberId(1)));
     }
 }

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Build {
-    /// The version number.
     pub version: String,
     /// The abbreviated commit, or `unknown`.
     pub commit: String,
@@ -19,7 +18,6 @@ pub struct Build {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Builds {
-    /// The agent's build.
     pub agent: Build,
     /// The supervisor's build. `None` on a witness, and until the supervisor has answered.
     pub supervisor: Option<Build>,
@@ -30,7 +28,6 @@ pub struct Builds {
 }
 
 impl Build {
-    /// A build with this version and commit.
     #[must_use]
     pub fn new(version: &str, commit: &str) -> Self {
         Self { version: version.to_owned(), commit: commit.to_owned() }

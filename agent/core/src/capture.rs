@@ -4,97 +4,96 @@ use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::compat::names::capture::*;
 use crate::ids::MemberId;
 use crate::position::Lsn;
 
-/// A member that readers wait for may be so much behind the furthest, bytes, before another takes its place.
-const LATE: u64 = 16 << 20;
+/// A replica that consumers wait for is replaced when it lags the most advanced ones by more than this.
+const MAX_LAG_BYTES: u64 = 16 << 20;
 
-/// What a member tells of its server. An older agent tells nothing.
+/// The CDC status of a member's server. Older agents do not report it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Capture {
-    /// Whether the running server writes what readers of changes need.
+pub struct ServerCdc {
+    /// Whether the running server writes the WAL that logical decoding needs.
     pub logical: bool,
-    /// Whether it serves, or receives from the primary.
+    /// Whether the server is the primary or streams from it.
     pub attached: bool,
-    /// Where these stand.
+    /// The consumers' replication slots.
     pub slots: Vec<Slot>,
-    /// How many of the primary's slots a replica has copied whole: promoted, it has no others.
+    /// How many of the primary's slots a replica has fully synchronized. Only those survive its promotion.
     pub copies: u64,
 }
 
-/// A logical replication slot of people's.
+/// A user's logical replication slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Slot {
-    /// Its name.
     pub name: String,
-    /// Whether somebody reads.
+    /// Whether a consumer is connected.
     pub active: bool,
     /// WAL that the server keeps for it, bytes.
     pub kept_bytes: u64,
-    /// Whether it was made to survive a change of primary (`failover`).
+    /// Whether it was created with `failover`, and so survives a change of primary.
     pub survives: bool,
 }
 
-/// A member with a database, on the way there.
+/// A database member's state while CDC is being enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Standing {
-    /// Which.
+pub struct RolloutState {
     pub member: MemberId,
     /// It is the primary.
     pub serves: bool,
-    /// It serves, or receives from the primary.
+    /// It is healthy: it is the primary or streams from it.
     pub well: bool,
-    /// See [`Capture::logical`].
+    /// See [`ServerCdc::logical`].
     pub logical: bool,
 }
 
-/// What a member does next on the way there.
+/// A member's next step in enabling CDC.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing: it is there.
+    /// CDC is enabled on its server.
     Done,
-    /// Its server needs a restart, and others come first, or are not well.
+    /// Its server needs a restart, but these members go first or are unhealthy.
     Wait(Vec<MemberId>),
-    /// Its server is restarted.
     Restart,
-    /// It hands over, and its server starts anew as a replica's.
+    /// Switch over, and restart the server as a replica.
     HandOver,
 }
 
-/// Replicas one after the other, the primary last; never two at once, for commits may wait for them. `all` holds every member with a database.
+/// Restarts the replicas one at a time, because commits may wait for them, and the primary last. `all` lists every database member.
 #[must_use]
-pub fn next_step(me: MemberId, all: &[Standing]) -> Step {
-    let Some(own) = all.iter().find(|standing| standing.member == me) else { return Step::Done };
+pub fn next_step(me: MemberId, all: &[RolloutState]) -> Step {
+    let Some(own) = all.iter().find(|state| state.member == me) else { return Step::Done };
     if own.logical {
         return Step::Done;
     }
-    let first = |other: &&Standing| {
+    let blocks = |other: &&RolloutState| {
         let comes_first = !other.logical && !other.serves && (own.serves || other.member < me);
         other.member != me && (!other.well || comes_first)
     };
-    let wait: Vec<MemberId> = all.iter().filter(first).map(|other| other.member).collect();
-    match (wait.is_empty(), own.serves && all.len() > 1) {
-        (false, _) => Step::Wait(wait),
+    let blockers: Vec<MemberId> = all.iter().filter(blocks).map(|other| other.member).collect();
+    match (blockers.is_empty(), own.serves && all.len() > 1) {
+        (false, _) => Step::Wait(blockers),
         (true, true) => Step::HandOver,
         (true, false) => Step::Restart,
     }
 }
 
-/// Whose copies a reader waits for before it gets a change: as many as a commit waits for, else a failover could lose what somebody has
-/// read already. The furthest of those that are attached; where too few are, commits wait as well. `now`: who it was until now; `others`: all
-/// that could be.
+/// The replicas that must have a change before a CDC consumer gets it. They are as many as a commit waits for, or a failover
+/// could lose a change that was already consumed. Prefers the most advanced attached replicas. If too few are attached, commits
+/// wait too. `current` is the previous choice.
 #[must_use]
-pub fn waited_for(acks: usize, now: &[MemberId], attached: &[(MemberId, Lsn)], others: &[MemberId]) -> Vec<MemberId> {
+pub fn awaited_replicas(acks: usize, current: &[MemberId], attached: &[(MemberId, Lsn)], eligible: &[MemberId]) -> Vec<MemberId> {
     let mut best = attached.to_vec();
     best.sort_by_key(|(member, flushed)| (Reverse(*flushed), *member));
-    // Each change of the list has the whole server read its settings.
-    let least = best.get(acks.saturating_sub(1)).map_or(0, |(_, flushed)| flushed.0);
-    let keeps_up = |member: &&MemberId| attached.iter().any(|(known, flushed)| known == *member && flushed.0 + LATE >= least);
+    // Keep the list stable, because each change reloads the server's configuration.
+    let min_lsn = best.get(acks.saturating_sub(1)).map_or(0, |(_, flushed)| flushed.0);
+    let keeps_up =
+        |member: &&MemberId| attached.iter().any(|(known, flushed)| known == *member && flushed.0 + MAX_LAG_BYTES >= min_lsn);
     let mut chosen: Vec<MemberId> = Vec::new();
-    for member in now.iter().filter(keeps_up).chain(best.iter().map(|(member, _)| member)).chain(now).chain(others) {
+    for member in current.iter().filter(keeps_up).chain(best.iter().map(|(member, _)| member)).chain(current).chain(eligible) {
         if chosen.len() < acks && !chosen.contains(member) {
             chosen.push(*member);
         }
@@ -103,11 +102,10 @@ pub fn waited_for(acks: usize, now: &[MemberId], attached: &[(MemberId, Lsn)], o
     chosen
 }
 
-/// Why it cannot be switched off, or not yet: copies of readers' slots would stay on replicas, where nobody can drop them, and keep WAL for
-/// ever. `told`: the members by name, and what they tell.
+/// Why CDC cannot be disabled yet. Synchronized slots cannot be dropped on a replica, and would retain WAL forever.
 #[must_use]
-pub fn last_readers(told: &[(&str, &Capture)]) -> Option<String> {
-    if let Some(slot) = told.iter().flat_map(|(_, capture)| &capture.slots).find(|slot| slot.survives) {
+pub fn disable_obstacle(members: &[(&str, &ServerCdc)]) -> Option<String> {
+    if let Some(slot) = members.iter().flat_map(|(_, capture)| &capture.slots).find(|slot| slot.survives) {
         let name = slot.name.replace('\'', "''");
         return Some(format!(
             "CDC consumers need it: stop the consumer of slot {}, then run SELECT pg_drop_replication_slot('{name}') on the \
@@ -115,7 +113,7 @@ pub fn last_readers(told: &[(&str, &Capture)]) -> Option<String> {
             slot.name
         ));
     }
-    let (name, _) = told.iter().find(|(_, capture)| capture.copies > 0)?;
+    let (name, _) = members.iter().find(|(_, capture)| capture.copies > 0)?;
     Some(format!("{name} still has copies of CDC slots: if it is running, it drops them within 30 s; try again then"))
 }
 
@@ -124,19 +122,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_switched_off_once_no_slot_and_no_copy_of_one_is_left() {
+    fn cdc_can_be_disabled_only_without_failover_slots_or_their_copies() {
         let slot = |survives| Slot { name: "orders".to_owned(), survives, ..Slot::default() };
         let (primary, old) = (
-            Capture { slots: vec![slot(true)], ..Capture::default() },
-            Capture { slots: vec![slot(false)], ..Capture::default() },
+            ServerCdc { slots: vec![slot(true)], ..ServerCdc::default() },
+            ServerCdc { slots: vec![slot(false)], ..ServerCdc::default() },
         );
-        let replica = Capture { copies: 1, ..Capture::default() };
+        let replica = ServerCdc { copies: 1, ..ServerCdc::default() };
         assert!(
-            last_readers(&[("a", &replica), ("b", &primary)])
-                .is_some_and(|why| why.contains("pg_drop_replication_slot('orders')"))
+            disable_obstacle(&[("a", &replica), ("b", &primary)])
+                .is_some_and(|reason| reason.contains("pg_drop_replication_slot('orders')"))
         );
-        assert!(last_readers(&[("a", &replica), ("b", &old)]).is_some_and(|why| why.starts_with("a still")));
-        assert_eq!(last_readers(&[("b", &old)]), None);
+        assert!(disable_obstacle(&[("a", &replica), ("b", &old)]).is_some_and(|reason| reason.starts_with("a still")));
+        assert_eq!(disable_obstacle(&[("b", &old)]), None);
     }
 
     const fn m(id: u64) -> MemberId {
@@ -144,31 +142,31 @@ mod tests {
     }
 
     #[test]
-    fn replicas_restart_one_by_one_and_the_primary_hands_over_last() {
-        let at = |logical: [bool; 3], well: bool| {
-            let one = |id: u64, logical| Standing { member: m(id), serves: id == 1, well: well || id != 2, logical };
-            let all: Vec<Standing> = (1..=3).zip(logical).map(|(id, logical)| one(id, logical)).collect();
+    fn replicas_restart_one_by_one_and_primary_switches_over_last() {
+        let steps = |logical: [bool; 3], healthy: bool| {
+            let state = |id: u64, logical| RolloutState { member: m(id), serves: id == 1, well: healthy || id != 2, logical };
+            let all: Vec<RolloutState> = (1..=3).zip(logical).map(|(id, logical)| state(id, logical)).collect();
             [1, 2, 3].map(|id| next_step(m(id), &all))
         };
-        assert_eq!(at([false; 3], true), [Step::Wait(vec![m(2), m(3)]), Step::Restart, Step::Wait(vec![m(2)])]);
-        assert_eq!(at([false, true, false], false)[2], Step::Wait(vec![m(2)]), "it has not come back yet");
-        assert_eq!(at([false, true, false], true), [Step::Wait(vec![m(3)]), Step::Done, Step::Restart]);
-        assert_eq!(at([false, true, true], true), [Step::HandOver, Step::Done, Step::Done]);
-        let alone = Standing { member: m(1), serves: true, well: true, logical: false };
-        assert_eq!(next_step(m(1), &[alone]), Step::Restart);
+        assert_eq!(steps([false; 3], true), [Step::Wait(vec![m(2), m(3)]), Step::Restart, Step::Wait(vec![m(2)])]);
+        assert_eq!(steps([false, true, false], false)[2], Step::Wait(vec![m(2)]), "it has not come back yet");
+        assert_eq!(steps([false, true, false], true), [Step::Wait(vec![m(3)]), Step::Done, Step::Restart]);
+        assert_eq!(steps([false, true, true], true), [Step::HandOver, Step::Done, Step::Done]);
+        let single = RolloutState { member: m(1), serves: true, well: true, logical: false };
+        assert_eq!(next_step(m(1), &[single]), Step::Restart);
     }
 
     #[test]
-    fn readers_wait_for_as_many_copies_as_commits_do_and_never_longer() {
+    fn consumers_wait_for_as_many_replicas_as_commits_do() {
         let all = [m(2), m(3), m(4)];
-        let far = |member, mib: u64| (m(member), Lsn(mib << 20));
-        assert_eq!(waited_for(1, &[], &[far(2, 100), far(3, 101)], &all), [m(3)]);
-        assert_eq!(waited_for(1, &[m(2)], &[far(2, 100), far(3, 101)], &all), [m(2)], "it keeps up");
-        assert_eq!(waited_for(1, &[m(2)], &[far(2, 100), far(3, 200)], &all), [m(3)], "it does not");
-        assert_eq!(waited_for(1, &[m(2)], &[far(3, 90)], &all), [m(3)], "it is gone");
-        assert_eq!(waited_for(2, &[], &[far(4, 9), far(3, 9)], &all), [m(3), m(4)]);
-        assert_eq!(waited_for(1, &[m(2)], &[], &all), [m(2)], "commits wait, too");
-        assert_eq!(waited_for(2, &[], &[far(4, 9)], &all), [m(2), m(4)]);
-        assert_eq!(waited_for(0, &[m(2)], &[far(2, 9)], &all), []);
+        let at = |member, mib: u64| (m(member), Lsn(mib << 20));
+        assert_eq!(awaited_replicas(1, &[], &[at(2, 100), at(3, 101)], &all), [m(3)]);
+        assert_eq!(awaited_replicas(1, &[m(2)], &[at(2, 100), at(3, 101)], &all), [m(2)], "it keeps up");
+        assert_eq!(awaited_replicas(1, &[m(2)], &[at(2, 100), at(3, 200)], &all), [m(3)], "it does not");
+        assert_eq!(awaited_replicas(1, &[m(2)], &[at(3, 90)], &all), [m(3)], "it is gone");
+        assert_eq!(awaited_replicas(2, &[], &[at(4, 9), at(3, 9)], &all), [m(3), m(4)]);
+        assert_eq!(awaited_replicas(1, &[m(2)], &[], &all), [m(2)], "commits wait, too");
+        assert_eq!(awaited_replicas(2, &[], &[at(4, 9)], &all), [m(2), m(4)]);
+        assert_eq!(awaited_replicas(0, &[m(2)], &[at(2, 9)], &all), []);
     }
 }

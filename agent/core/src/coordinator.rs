@@ -1,13 +1,12 @@
 //! The decisions for the cluster, while this agent is the Raft leader and has applied an entry of its own term.
 //!
 //! ```text
-//!   Renew{report} ──► [ reports ] ──► anything wrong? ──► Replacement: fence ► freeze ► compare ► appoint
+//!   Renew{report} ──► [ reports ] ──► anything wrong? ──► Replacement: fence ► freeze ► compare ► promote
 //!                 └─► read-index round ──► [ Grantor ] ──► Granted
 //! ```
 //!
 //! Each term gets a new coordinator. It inherits no grants, reports or answers from an earlier one.
 
-mod appointment;
 mod bootstrap;
 mod choice;
 mod evaluation;
@@ -17,34 +16,36 @@ mod freeze;
 mod housekeeping;
 mod mixed_versions;
 mod outage;
-mod outside;
+mod promotion;
 mod proposal_retry;
-mod reasons;
 mod renewals;
 mod replacement;
 mod reports;
 mod restart;
 mod restoring;
 mod silence;
+mod standby;
 mod stop;
+mod triggers;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use choice::enough;
+pub(crate) use choice::enough_answers;
 pub use choice::{Candidate, Verdict, choose};
 pub use events::{Input, Output};
 pub(crate) use replacement::Replacement;
-pub use reports::Seen;
+pub use reports::LastReport;
 
+pub use crate::compat::names::coordinator::*;
 use crate::ids::{Ballot, Epoch, MemberId, Nonce};
 use crate::lease::Grantor;
 use crate::position::Position;
-use crate::state::{AppointReason, ClusterState, Command as Proposal, Phase};
+use crate::state::{ClusterState, Command as Proposal, Phase, PromotionReason};
 use crate::time::Clocks;
 
-/// Decisions of one term.
+/// The cluster-wide state machine of one Raft term.
 #[derive(Debug)]
 pub struct Coordinator {
     pub(crate) me: MemberId,
@@ -52,19 +53,19 @@ pub struct Coordinator {
     pub(crate) ballot: Ballot,
     pub(crate) state: Arc<ClusterState>,
     pub(crate) grantor: Grantor,
-    pub(crate) seen: BTreeMap<MemberId, Seen>,
-    /// What the primary held when it last told: a server that has ended tells nothing more.
-    pub(crate) held: Option<(Clocks, Position)>,
+    pub(crate) reports: BTreeMap<MemberId, LastReport>,
+    /// The primary's last reported position. It is kept because a stopped server reports none.
+    pub(crate) last_position: Option<(Clocks, Position)>,
     pub(crate) reads: BTreeMap<u64, PendingRead>,
-    pub(crate) next: u64,
-    pub(crate) unsettled: BTreeMap<u64, proposal_retry::PendingProposal>,
+    pub(crate) last_id: u64,
+    pub(crate) proposals: BTreeMap<u64, proposal_retry::PendingProposal>,
     pub(crate) replacement: Option<Replacement>,
-    pub(crate) renewed: Option<(Epoch, Clocks)>,
+    pub(crate) renewed_at: Option<(Epoch, Clocks)>,
     signs_of_life: silence::SignsOfLife,
-    /// How fast the primary's history grows, per second: bounds what is lost where commits wait for nobody.
-    pub(crate) growth: f64,
-    pub(crate) appointed_at: Option<(Epoch, Clocks)>,
-    /// How long the commit of the last appointment took.
+    /// Growth of the primary's position per second. It bounds the data loss when commits wait for no replica.
+    pub(crate) write_rate: f64,
+    pub(crate) promoted_at: Option<(Epoch, Clocks)>,
+    /// How long Raft took to commit the last promotion.
     pub(crate) commit_ms: f64,
     pub(crate) promote_sent: Option<Clocks>,
     pub(crate) follow_sent: BTreeMap<MemberId, (Ballot, Epoch, Clocks)>,
@@ -72,13 +73,13 @@ pub struct Coordinator {
     pub(crate) transfer_sent: Option<Clocks>,
     pub(crate) last_replaced: Option<Clocks>,
     pub(crate) switchover_done: Option<u64>,
-    /// Since when this request has met an obstacle.
-    pub(crate) switchover_waits: Option<(u64, Clocks)>,
-    pub(crate) switchover_given_up: Option<Clocks>,
+    /// A switchover request's ID, and since when it has been blocked.
+    pub(crate) switchover_blocked: Option<(u64, Clocks)>,
+    pub(crate) switchover_aborted: Option<Clocks>,
     /// How often the primary has refused the demotion for the present shutdown or data swap.
     pub(crate) demotions_refused: u32,
-    /// When a restore in place was called off last.
-    pub(crate) restore_ended: Option<Clocks>,
+    /// When an in-place restore was last cancelled.
+    pub(crate) restore_cancelled: Option<Clocks>,
     /// When this coordinator first saw that a stopped cluster is starting.
     starting_since: Option<Clocks>,
     pub(crate) status: String,
@@ -96,10 +97,8 @@ pub(crate) struct PendingRead {
     pub(crate) nonce: Nonce,
 }
 
-// === impl Coordinator ===
-
 impl Coordinator {
-    /// The coordinator of `term`, elected at `now` or before, with the state in which an entry of this term is applied.
+    /// The coordinator of `term`, elected no later than `now`. `state` must include an entry of this term.
     #[must_use]
     pub fn new(me: MemberId, term: u64, state: Arc<ClusterState>, now: Clocks) -> Self {
         let mut coordinator = Self {
@@ -108,16 +107,16 @@ impl Coordinator {
             ballot: Ballot::first(term),
             state: Arc::new(ClusterState::default()),
             grantor: Grantor::new(now),
-            seen: BTreeMap::new(),
-            held: None,
+            reports: BTreeMap::new(),
+            last_position: None,
             reads: BTreeMap::new(),
-            next: 0,
-            unsettled: BTreeMap::new(),
+            last_id: 0,
+            proposals: BTreeMap::new(),
             replacement: None,
-            renewed: None,
+            renewed_at: None,
             signs_of_life: silence::SignsOfLife::default(),
-            growth: 0.0,
-            appointed_at: None,
+            write_rate: 0.0,
+            promoted_at: None,
             commit_ms: 0.0,
             promote_sent: None,
             follow_sent: BTreeMap::new(),
@@ -125,16 +124,16 @@ impl Coordinator {
             transfer_sent: None,
             last_replaced: None,
             switchover_done: None,
-            switchover_waits: None,
-            switchover_given_up: None,
+            switchover_blocked: None,
+            switchover_aborted: None,
             demotions_refused: 0,
-            restore_ended: None,
+            restore_cancelled: None,
             starting_since: None,
             status: String::new(),
             wall_ms: 0,
             out: VecDeque::new(),
         };
-        coordinator.take_state(now, state);
+        coordinator.on_state(now, state);
         // Orders of this term are sent by the housekeeping, with this term's ballot.
         coordinator.out.clear();
         (coordinator.promote_sent, coordinator.last_replaced) = (None, None);
@@ -142,19 +141,19 @@ impl Coordinator {
         coordinator
     }
 
-    /// Takes one event, returns what is to be done, in order.
+    /// Handles one event and returns the actions to perform, in order.
     pub fn step(&mut self, now: Clocks, input: Input) -> Vec<Output> {
-        self.note_isolation(now);
+        self.check_isolation(now);
         match input {
             Input::Tick { wall_ms } => self.wall_ms = wall_ms,
-            Input::State(state) => self.take_state(now, state),
-            Input::Renew { token, renew } => self.renew(now, token, *renew),
-            Input::ReadDone { id, ok } => self.read_done(now, id, ok),
-            Input::Notice(notice) => self.notice(now, notice),
-            Input::Answered { from, ballot, answer } => self.answered(now, from, ballot, answer),
-            Input::Proposed { id, applied } => self.proposed(now, id, applied),
+            Input::State(state) => self.on_state(now, state),
+            Input::Renew { token, renew } => self.on_renew(now, token, *renew),
+            Input::ReadDone { id, ok } => self.on_read_done(now, id, ok),
+            Input::Notice(notice) => self.on_notice(now, notice),
+            Input::Answered { from, ballot, answer } => self.on_answer(now, from, ballot, answer),
+            Input::Proposed { id, applied } => self.on_proposed(now, id, applied),
         }
-        self.propose_again(now);
+        self.retry_proposals(now);
         self.decide(now);
         self.out.drain(..).collect()
     }
@@ -171,71 +170,71 @@ impl Coordinator {
         if self.waits_for_start(now) {
             return;
         }
-        let wanted = match self.replacement {
+        let trigger = match self.replacement {
             None => self.reason_to_replace(now),
             Some(_) => self
-                .forced_anew()
+                .new_forced_request()
                 .filter(|_| self.may_be_forced(now))
-                .map(|request| (AppointReason::Forced, request.reason.clone())),
+                .map(|request| (PromotionReason::Forced, request.reason.clone())),
         };
-        if let Some((reason, why)) = wanted {
-            self.begin_replacement(now, reason, &why);
+        if let Some((reason, message)) = trigger {
+            self.begin_replacement(now, reason, &message);
         }
         if self.replacement.is_some() {
             self.drive_replacement(now);
-            self.ask_on(now);
+            self.poll_appliers(now);
         } else {
             self.housekeep(now);
         }
     }
 
-    fn take_state(&mut self, now: Clocks, state: Arc<ClusterState>) {
+    fn on_state(&mut self, now: Clocks, state: Arc<ClusterState>) {
         let before = self.state.epoch;
         if (state.epoch, state.lives, state.restoring.is_some()) != (before, self.state.lives, self.state.restoring.is_some()) {
             self.demotions_refused = 0;
         }
         self.state = state;
-        let known = Arc::clone(&self.state);
-        self.seen.retain(|id, _| !known.is_spent(*id) && (!id.is_outside() || known.stands_by()));
+        let current = Arc::clone(&self.state);
+        self.reports.retain(|id, _| !current.is_removed(*id) && (!id.is_source() || current.is_standby()));
         if self.state.epoch > before {
-            self.appointed_at = Some((self.state.epoch, now));
+            self.promoted_at = Some((self.state.epoch, now));
             self.promote_sent = None;
-            self.renewed = None;
+            self.renewed_at = None;
             self.signs_of_life = silence::SignsOfLife::default();
-            let appointed = self.state.primary.as_ref().and_then(|primary| self.seen.get(&primary.member));
-            self.held = appointed.and_then(|seen| Some((seen.at, seen.report.position.clone()?)));
-            self.appointed(now);
+            let primary_report = self.state.primary.as_ref().and_then(|primary| self.reports.get(&primary.member));
+            self.last_position = primary_report.and_then(|last| Some((last.at, last.report.position.clone()?)));
+            self.on_new_epoch(now);
         }
     }
 
     pub(crate) fn propose(&mut self, proposal: Proposal) -> u64 {
-        self.next += 1;
-        self.out.push_back(Output::Propose { id: self.next, proposal: Box::new(proposal) });
-        self.next
+        self.last_id += 1;
+        self.out.push_back(Output::Propose { id: self.last_id, proposal: Box::new(proposal) });
+        self.last_id
     }
 
     pub(crate) fn log(&mut self, line: String) {
         self.out.push_back(Output::Log(line));
     }
 
-    /// What it does or why it does nothing, one sentence for people.
+    /// One sentence for operators on what the coordinator is doing or waiting for.
     #[must_use]
     pub fn status(&self) -> &str {
         &self.status
     }
 
-    /// The epoch that it is beginning: nobody is appointed to it yet, or nobody serves in it.
+    /// The epoch whose primary is not yet selected, or not yet writable.
     #[must_use]
-    pub fn begins(&self) -> Option<Epoch> {
+    pub fn pending_epoch(&self) -> Option<Epoch> {
         if let Some(replacement) = &self.replacement {
             return Some(replacement.epoch.next());
         }
         self.state.primary.as_ref().filter(|primary| primary.phase == Phase::Appointed).map(|primary| primary.epoch)
     }
 
-    /// How long the primary may still write by what was granted, the grantor's margin included; `None` if nothing was.
+    /// The remaining time of the primary's lease, including the grantor's margin. `None` if none was granted.
     #[must_use]
-    pub fn granted_left(&self, now: Clocks) -> Option<Duration> {
-        self.renewed.filter(|(epoch, _)| *epoch == self.state.epoch).map(|_| self.lease_wait(now))
+    pub fn lease_left(&self, now: Clocks) -> Option<Duration> {
+        self.renewed_at.filter(|(epoch, _)| *epoch == self.state.epoch).map(|_| self.lease_wait(now))
     }
 }

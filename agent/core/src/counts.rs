@@ -1,28 +1,27 @@
 //! The database server's own counters. They are exported as `regent_*` metrics, so no separate exporter is needed.
 
-/// Figures of one server, as it told them last. What it does not tell is `None`.
+pub use crate::compat::names::counts::*;
+/// The counters that a server last reported. `None` for those that it does not report.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Counts {
-    /// Sessions of clients, and how many there may be.
+pub struct ServerCounters {
+    /// Client sessions.
     pub connections: Option<u64>,
-    /// See [`Counts::connections`].
     pub connections_max: Option<u64>,
     /// Transactions that have ended since the server's start.
     pub transactions: Option<u64>,
-    /// Age of the oldest transaction that is open, seconds; 0 without one.
+    /// Age of the oldest open transaction, or 0 if there is none.
     pub oldest_transaction_s: Option<f64>,
-    /// How long the longest statement has run that runs now, seconds; 0 without one.
+    /// Duration of the longest running statement, or 0 if there is none.
     pub longest_statement_s: Option<f64>,
     /// Sessions that wait for a lock.
     pub waiting: Option<u64>,
-    /// Pages that were found in the server's cache since its start, and pages that were not.
+    /// Page reads served from the server's cache since its start.
     pub cache_hits: Option<u64>,
-    /// See [`Counts::cache_hits`].
     pub cache_misses: Option<u64>,
     /// Temporary files or tables that were written to disk since the server's start.
     pub temporary: Option<u64>,
-    /// PostgreSQL: how many transactions ago the oldest row was frozen; at 2^31 nothing is written any more.
+    /// PostgreSQL: the transaction ID age. Writes stop at 2^31 (wraparound).
     pub id_age: Option<u64>,
-    /// Databases, and what each takes on disk, bytes.
+    /// Each database with its size on disk, in bytes.
     pub databases: Vec<(String, u64)>,
 }

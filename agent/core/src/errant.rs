@@ -7,19 +7,20 @@ use crate::position::MariadbGtids;
 use crate::state::Primary;
 use crate::{MemberId, Position};
 
-/// What replica `me` holds that `primary` neither began with nor wrote. On MySQL the primary may have covered it since.
+/// The transactions of replica `me` that `primary` neither started with nor wrote. A MySQL primary may since have committed empty
+/// transactions for them.
 #[must_use]
-pub fn suspects(me: MemberId, held: &Position, primary: &Primary) -> Option<Position> {
-    match (held, primary.began_at.as_ref()?) {
-        (Position::Mysql(held), Position::Mysql(began)) => {
-            let extra = held.minus(began).without_server(&primary.origin);
+pub fn suspects(me: MemberId, position: &Position, primary: &Primary) -> Option<Position> {
+    match (position, primary.began_at.as_ref()?) {
+        (Position::Mysql(position), Position::Mysql(start)) => {
+            let extra = position.minus(start).without_server(&primary.origin);
             (extra.count() > 0).then_some(Position::Mysql(extra))
         }
-        (Position::Mariadb(held), Position::Mariadb(began)) => {
+        (Position::Mariadb(position), Position::Mariadb(start)) => {
             let server = u32::try_from(me.0).ok()?;
-            let (mut own, newest) = (MariadbGtids::default(), held.newest_of(0, server));
+            let (mut own, newest) = (MariadbGtids::default(), position.newest_of(0, server));
             own.insert(0, server, newest);
-            (newest > began.newest_of(0, server)).then_some(Position::Mariadb(own))
+            (newest > start.newest_of(0, server)).then_some(Position::Mariadb(own))
         }
         _ => None,
     }

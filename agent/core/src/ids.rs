@@ -5,19 +5,18 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// A member: one agent and, unless it is a witness, its database server. Unique for the life of the cluster; follows the
-/// Raft directory, never the pod name.
+/// Identifies a member: one agent and, unless it is a witness, its database server. An ID is never reused in a cluster. It
+/// belongs to the Raft directory, not to the pod name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct MemberId(pub u64);
 
-/// Counter of appointments; the fencing token everywhere. Zero means that nobody was ever appointed.
+/// Counts promotions, and is the fencing token. Zero means that there has never been a primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Epoch(pub u64);
 
-/// Order of a coordinator: the Raft term in which it was elected, and a counter within that term. A member obeys no order
-/// with an older ballot than the newest that it answered.
+/// Sequences the coordinators' orders. A member refuses an order whose ballot is older than the newest that it has answered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Ballot {
     /// Raft term of the coordinator.
@@ -26,38 +25,31 @@ pub struct Ballot {
     pub attempt: u64,
 }
 
-/// Incarnation of a supervisor: drawn at random at each of its starts. A renewal under another nonce waits out the old grant.
+/// Identifies one run of a supervisor, and is random. A renewal under another nonce waits until the old lease expires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Nonce(pub u64);
 
-/// The kind of database server of a cluster; one for all its members.
+/// The database engine, which is the same on all members. [`crate::versions`] lists the supported versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum EngineKind {
-    /// MySQL; versions: [`crate::versions`].
     Mysql,
-    /// MariaDB.
     Mariadb,
-    /// PostgreSQL.
     Postgres,
 }
 
-/// The text names no engine.
 #[derive(Debug, thiserror::Error)]
 #[error("unknown engine '{0}': use mysql, mariadb or postgres")]
 pub struct UnknownEngine(String);
 
-// === impl MemberId ===
-
 impl MemberId {
-    /// The server outside of the cluster, while the cluster stands by for one: as a primary it has this id, and is no member.
-    pub const OUTSIDE: Self = Self(0);
+    /// The ID of a standby cluster's source server, which acts as its primary but is not a member.
+    pub const SOURCE: Self = Self(0);
 
-    /// Whether this is no member's.
     #[must_use]
-    pub fn is_outside(self) -> bool {
-        self == Self::OUTSIDE
+    pub fn is_source(self) -> bool {
+        self == Self::SOURCE
     }
 }
 
@@ -67,10 +59,8 @@ impl fmt::Display for MemberId {
     }
 }
 
-// === impl Epoch ===
-
 impl Epoch {
-    /// The epoch of the next appointment.
+    /// The epoch of the next promotion.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0 + 1)
@@ -82,8 +72,6 @@ impl fmt::Display for Epoch {
         write!(f, "e{}", self.0)
     }
 }
-
-// === impl Ballot ===
 
 impl Ballot {
     /// The first ballot of a term.
@@ -105,13 +93,11 @@ impl fmt::Display for Ballot {
     }
 }
 
-// === impl EngineKind ===
-
 impl EngineKind {
     /// All engines, in the order in which tests and demos take them.
     pub const ALL: [Self; 3] = [Self::Mysql, Self::Mariadb, Self::Postgres];
 
-    /// The word used in settings, metrics and reports.
+    /// The name used in settings, metrics and reports.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

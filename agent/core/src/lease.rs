@@ -1,12 +1,12 @@
-//! The lease: two ledgers, one on each side (docs/development/failover-protocol.md).
+//! Tracks the lease on the primary (holder) and on the Raft leader (grantor): docs/development/failover-protocol.md.
 //!
 //! ```text
 //!   holder:  sent ─────────────────────── sent + lease          obeys the earlier clock
 //!   grantor:        answered ─────────────────── answered + lease + 1 %   trusts the later clock
 //! ```
 //!
-//! The holder counts from the instant it *sent* the request, the grantor from the instant it *answered*: whatever the network
-//! does in between, the holder's right ends before the grantor believes that it has.
+//! The holder counts from *sending* the request, and the grantor from *answering* it. So the lease expires on the holder first,
+//! whatever the network delay.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,27 +14,26 @@ use std::time::Duration;
 use crate::ids::{Epoch, Nonce};
 use crate::time::{Clocks, Deadline, with_margin};
 
-/// Requests without an answer that a holder remembers; older ones can grant nothing any more.
+/// How many unanswered requests a holder tracks. Grants for older ones are ignored.
 const OUTSTANDING_MAX: usize = 16;
 
 /// The primary's side.
 #[derive(Clone, Debug, Default)]
 pub struct Holder {
-    next: u64,
+    last_request: u64,
     sent: BTreeMap<u64, Clocks>,
-    held: Option<(Epoch, Deadline)>,
+    current: Option<(Epoch, Deadline)>,
     /// The length of the last grant.
     length: Option<Duration>,
 }
 
-/// The leader's side; new with every term, so that a leader that regains office trusts nothing of its past.
+/// The leader's side. It is recreated for each term, so that a re-elected leader relies on no stale state.
 #[derive(Clone, Debug)]
 pub struct Grantor {
     elected_at: Clocks,
     last: Option<Grant>,
 }
 
-/// The last grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Grant {
     epoch: Epoch,
@@ -42,31 +41,29 @@ struct Grant {
     until: Deadline,
 }
 
-// === impl Holder ===
-
 impl Holder {
-    /// Notes a request that is sent now, and returns its number.
+    /// Records a request that is sent now, and returns its number.
     pub fn request(&mut self, now: Clocks) -> u64 {
-        self.next += 1;
-        self.sent.insert(self.next, now);
+        self.last_request += 1;
+        self.sent.insert(self.last_request, now);
         while self.sent.len() > OUTSTANDING_MAX {
             self.sent.pop_first();
         }
-        self.next
+        self.last_request
     }
 
-    /// Takes a grant for `request`; `None` when it matches no outstanding request. Returns the holder's new deadline, which
-    /// never moves back within an epoch. Forgets older requests: their late answers are void.
+    /// Accepts a grant and returns the new deadline, which never moves back within an epoch. `None` if `request` is not
+    /// outstanding. Late grants for older requests become void.
     pub fn granted(&mut self, request: u64, epoch: Epoch, lease: Duration) -> Option<Deadline> {
         let sent = self.sent.remove(&request)?;
         self.sent = self.sent.split_off(&request);
         let new = sent.deadline(lease);
-        let deadline = match self.held {
-            Some((held, old)) if held == epoch => old.later(new),
-            Some((held, _)) if held > epoch => return None,
+        let deadline = match self.current {
+            Some((leased, old)) if leased == epoch => old.later(new),
+            Some((leased, _)) if leased > epoch => return None,
             _ => new,
         };
-        (self.held, self.length) = (Some((epoch, deadline)), Some(lease));
+        (self.current, self.length) = (Some((epoch, deadline)), Some(lease));
         Some(deadline)
     }
 
@@ -76,45 +73,43 @@ impl Holder {
         self.length.filter(|length| *length < configured).map_or(part, |length| part.mul_f64(length.div_duration_f64(configured)))
     }
 
-    /// The deadline of the lease for `epoch`, over or not.
+    /// The deadline of the lease for `epoch`, even if it has passed.
     #[must_use]
     pub fn deadline(&self, epoch: Epoch) -> Option<Deadline> {
-        self.held.filter(|(held, _)| *held == epoch).map(|(_, deadline)| deadline)
+        self.current.filter(|(leased, _)| *leased == epoch).map(|(_, deadline)| deadline)
     }
 
-    /// What is left of the lease for `epoch`.
+    /// The remaining time of the lease for `epoch`.
     #[must_use]
     pub fn left(&self, epoch: Epoch, now: Clocks) -> Duration {
         self.deadline(epoch).map_or(Duration::ZERO, |deadline| deadline.left_for_holder(now))
     }
 
-    /// Takes over what the supervisor was armed with by the agent's predecessor.
+    /// Adopts the deadline that the previous agent process gave to the supervisor.
     pub fn adopt(&mut self, epoch: Epoch, deadline: Deadline) {
-        self.held = Some((epoch, deadline));
+        self.current = Some((epoch, deadline));
     }
 
-    /// The next request number will be above this: a new incarnation must not reuse numbers.
+    /// Numbers later requests above `number`, because a restarted agent must not reuse numbers.
     pub fn start_above(&mut self, number: u64) {
-        self.next = self.next.max(number);
+        self.last_request = self.last_request.max(number);
     }
 
-    /// Gives the lease up. Outstanding requests can grant nothing any more.
+    /// Gives up the lease and voids all outstanding requests.
     pub fn clear(&mut self) {
         self.sent.clear();
-        (self.held, self.length) = (None, None);
+        (self.current, self.length) = (None, None);
     }
 }
 
-// === impl Grantor ===
-
 impl Grantor {
-    /// A leader whose votes were counted at `elected_at` or before.
+    /// `elected_at` must not be earlier than the moment when the leader's votes were counted.
     #[must_use]
     pub fn new(elected_at: Clocks) -> Self {
         Self { elected_at, last: None }
     }
 
-    /// Whether a grant under `nonce` may be given: the last one was under the same supervisor, or is over.
+    /// Whether the last grant went to the same supervisor, has expired, or was for an older epoch.
     #[must_use]
     pub fn may_grant(&self, epoch: Epoch, nonce: Nonce, now: Clocks) -> bool {
         self.last.is_none_or(|last| {
@@ -122,7 +117,7 @@ impl Grantor {
         })
     }
 
-    /// Remembers a grant that is answered now.
+    /// Records a grant that is sent now.
     pub fn remember(&mut self, epoch: Epoch, nonce: Nonce, lease: Duration, now: Clocks) {
         invariant!(self.may_grant(epoch, nonce, now), "grant of {epoch} to a second supervisor");
         let until = now.deadline(with_margin(lease));
@@ -133,15 +128,15 @@ impl Grantor {
         self.last = Some(Grant { epoch, nonce, until });
     }
 
-    /// Whether every grant of `epoch` that anybody ever gave is over: our own, and those of earlier leaders, which were
-    /// confirmed by a majority before we could be elected.
+    /// Whether every lease of `epoch` has expired. This includes those of earlier leaders, which a majority confirmed before this
+    /// leader's election.
     #[must_use]
-    pub fn all_over(&self, epoch: Epoch, longest_lease: Duration, now: Clocks) -> bool {
+    pub fn all_expired(&self, epoch: Epoch, longest_lease: Duration, now: Clocks) -> bool {
         let inherited = self.elected_at.deadline(with_margin(longest_lease)).over_for_grantor(now);
         inherited && self.last.is_none_or(|last| last.epoch != epoch || last.until.over_for_grantor(now))
     }
 
-    /// How long until [`Grantor::all_over`], as far as known now.
+    /// How long until [`Grantor::all_expired`], as far as known now.
     #[must_use]
     pub fn wait_left(&self, epoch: Epoch, longest_lease: Duration, now: Clocks) -> Duration {
         let left = |deadline: Deadline| deadline.0.boot.saturating_sub(now.boot).max(deadline.0.raw.saturating_sub(now.raw));
@@ -162,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn the_holder_counts_from_the_instant_it_sent() {
+    fn holder_counts_lease_from_sending_the_request() {
         let mut holder = Holder::default();
         let request = holder.request(at(0));
         let deadline = holder.granted(request, Epoch(1), LEASE).expect("a match");
@@ -178,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_was_given_up_cannot_come_back_by_a_late_grant() {
+    fn late_grant_does_not_revive_a_cleared_lease() {
         let mut holder = Holder::default();
         let request = holder.request(at(0));
         holder.clear();
@@ -197,24 +192,24 @@ mod tests {
     #[test]
     fn a_new_leader_waits_for_the_grants_of_its_predecessors() {
         let grantor = Grantor::new(at(0));
-        assert!(!grantor.all_over(Epoch(1), LEASE, at(3029)));
-        assert!(grantor.all_over(Epoch(1), LEASE, at(3030)));
+        assert!(!grantor.all_expired(Epoch(1), LEASE, at(3029)));
+        assert!(grantor.all_expired(Epoch(1), LEASE, at(3030)));
     }
 
     #[test]
-    fn the_grantor_waits_longer_than_the_holder_writes_whatever_the_network_does() {
+    fn lease_expires_on_holder_before_grantor_despite_network_delay() {
         let mut grantor = Grantor::new(at(0));
         let mut holder = Holder::default();
         let request = holder.request(at(9000));
         grantor.remember(Epoch(1), Nonce(7), LEASE, at(9800));
         let deadline = holder.granted(request, Epoch(1), LEASE).expect("a match");
         assert!(deadline.over_for_holder(at(12_000)));
-        assert!(!grantor.all_over(Epoch(1), LEASE, at(12_829)));
-        assert!(grantor.all_over(Epoch(1), LEASE, at(12_830)));
+        assert!(!grantor.all_expired(Epoch(1), LEASE, at(12_829)));
+        assert!(grantor.all_expired(Epoch(1), LEASE, at(12_830)));
     }
 
     #[test]
-    fn another_supervisor_waits_out_the_old_grant() {
+    fn another_supervisor_waits_until_the_old_lease_expires() {
         let mut grantor = Grantor::new(at(0));
         grantor.remember(Epoch(1), Nonce(7), LEASE, at(100));
         assert!(!grantor.may_grant(Epoch(1), Nonce(8), at(3000)));

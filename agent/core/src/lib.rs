@@ -1,4 +1,4 @@
-//! The decisions of Regent, and nothing else: no I/O, no clock, no runtime.
+//! Regent's decision logic, without I/O, clock or runtime.
 //!
 //! ```text
 //!   events, time ──► [ Member ]       the local server: freeze, follow, promote, fence
@@ -6,11 +6,10 @@
 //!   commands     ──► [ ClusterState ] what the agents agreed on, by Raft
 //! ```
 //!
-//! Everything that happens outside comes in as an event with the time of both clocks; everything to be done goes out as a
-//! command. The same code runs in production, in the simulation and in the model.
+//! External events come in with a reading of both clocks, and actions go out as commands. The same code runs in production, in
+//! the simulation and in the model.
 //!
-//! Architecture invariant: this crate depends on no runtime, reads no clock and uses no `HashMap`; clippy holds it to that
-//! (`clippy.toml` beside its manifest).
+//! Architecture invariant: this crate depends on no runtime, reads no clock and uses no `HashMap`. Its `clippy.toml` enforces that.
 
 /// Stops the process when an invariant of the protocol does not hold; stays on in release builds.
 #[macro_export]
@@ -31,7 +30,7 @@ pub mod counts;
 pub mod errant;
 pub mod ids;
 pub mod lease;
-pub mod line;
+pub mod lineage;
 pub mod logical;
 pub mod member;
 pub mod membership;
@@ -59,6 +58,7 @@ pub mod verify;
 pub mod versions;
 pub mod view;
 
+pub use crate::compat::names::root::*;
 pub use ids::{Ballot, EngineKind, Epoch, MemberId, Nonce};
 pub use position::Position;
 pub use reason::Reason;

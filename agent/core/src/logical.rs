@@ -1,14 +1,14 @@
 //! Online migration of PostgreSQL by logical replication. The cluster's own primary subscribes to the source server and rejects
-//! client writes until the cutover. Progress is stored as a [`Note`] in the cluster's data, so it is as durable as any write, and
+//! client writes until the cutover. Progress is stored as a [`MigrationRecord`] in the cluster's data, so it is as durable as any write, and
 //! a failover that loses it also loses all later writes.
 //!
 //! ```text
-//!   Following ──► Closing ── the old server is closed, its last row is here ──► Taken ──► Tidying ──► Done
-//!       ▲            │ anything fails, or somebody else serves
+//!   Following ──► Closing ── the source is fenced, its last row has arrived ──► Taken ──► Tidying ──► Done
+//!       ▲            │ a step fails, or the primary changes
 //!       └─ Opening ◄─┘
 //! ```
 //!
-//! Clients write here from `Taken` on, and the source is unfenced only in `Opening`. One note cannot lead to both.
+//! Clients write here from `Taken` on, and the source is unfenced only in `Opening`. One record cannot lead to both.
 
 pub mod cutover;
 mod step;
@@ -16,121 +16,116 @@ mod step;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-pub use step::{Progress, Seen, Step, distance, next_step, unready};
+pub use step::{Progress, SourceDatabase, Step, describe_lag, next_step, pending_tables};
 
 use crate::ClusterState;
+pub use crate::compat::names::logical::*;
 use crate::ids::Epoch;
 use crate::settings::Durability;
-use crate::state::AppointReason;
+use crate::state::PromotionReason;
 
-/// How a refusal of a take-over begins for which nobody need wait.
-pub const NOTHING_TO_TAKE: &str = "this cluster stands by for no server outside";
+/// Begins the refusal of a cutover for which waiting is pointless.
+pub const NOT_A_STANDBY: &str = "this cluster stands by for no server outside";
 
-/// How far a cluster has moved in.
+/// The progress of a migration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Note {
-    /// Who takes writes.
+pub struct MigrationRecord {
     pub stage: Stage,
-    /// The old server's: whoever else answers at its address is not followed.
+    /// The source's system identifier. Another server at its address is not replicated.
     pub system_id: String,
-    /// The last primary that knew the copies to be whole.
-    pub voucher: Voucher,
-    /// Roles that the cluster had before: nothing is taken from them.
+    /// The last primary that knew the copies to be complete.
+    pub voucher: PrimaryStamp,
+    /// Roles that the cluster had before the migration. Nothing is revoked from them.
     pub own_roles: BTreeSet<String>,
-    /// The databases that are the move's to fill and to empty, each with a print of the definitions that it was copied with; none while it
-    /// has no copy that counts.
+    /// The databases that the migration may fill and empty, each with the fingerprint of its copied schema. `None` while a
+    /// database has no valid copy.
     pub copies: BTreeMap<String, Option<String>>,
-    /// The old server was given up without being closed.
+    /// The source was declared lost without being fenced.
     pub lost: bool,
 }
 
-/// Who takes writes.
+/// The stage of a migration, which determines the side that takes writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Stage {
-    /// The old server.
+    /// The source takes writes.
     #[default]
     Following,
-    /// It may be closed.
+    /// A cutover is running, and the source may be fenced.
     Closing,
-    /// It may still be closed, and this attempt at a take-over has ended for good.
+    /// The cutover is being rolled back and cannot resume. The source may still be fenced.
     Opening,
-    /// The cluster; sessions from before are read-only still.
+    /// The cluster takes writes. Sessions from before the cutover are still read-only.
     Taken,
-    /// The cluster; what the move has made is being removed.
+    /// The cluster takes writes. The migration's own objects are being removed.
     Tidying,
-    /// The cluster.
+    /// The cluster takes writes, and the cleanup is complete.
     Done,
 }
 
-/// A primary, in one epoch.
+/// Identifies a primary and its epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Voucher {
-    /// Whose primary: a backup brings the note into other clusters.
+pub struct PrimaryStamp {
+    /// Needed because restoring a backup can bring the record into another cluster.
     pub cluster_id: String,
     generation: u64,
-    life: u64,
+    #[serde(rename = "life")]
+    incarnation: u64,
     epoch: Epoch,
     /// Its commits waited for no replica.
     may_lose: bool,
 }
 
-// === impl Stage ===
-
 impl Stage {
-    /// Those in which the cluster's clients cannot write.
+    /// The stages in which the cluster's clients cannot write.
     pub const READ_ONLY: [Self; 3] = [Self::Following, Self::Closing, Self::Opening];
 }
 
-// === impl Voucher ===
-
-impl Voucher {
-    /// The primary that `state` names.
+impl PrimaryStamp {
+    /// The current primary of `state`.
     #[must_use]
     pub fn of(state: &ClusterState) -> Self {
         let (cluster_id, generation) =
-            state.created.as_ref().map(|was| (was.cluster_id.clone(), was.generation)).unwrap_or_default();
+            state.created.as_ref().map(|created| (created.cluster_id.clone(), created.generation)).unwrap_or_default();
         let may_lose = state.settings.durability == Durability::Async;
-        Self { cluster_id, generation, life: state.life, epoch: state.epoch, may_lose }
+        Self { cluster_id, generation, incarnation: state.life, epoch: state.epoch, may_lose }
     }
 
-    /// Whether the primary of `state` has all that was acknowledged to this one. The old server sends nothing twice that was confirmed,
-    /// and says nothing when it passes over it.
-    fn is_continued(&self, state: &ClusterState) -> bool {
-        let now = Self::of(state);
-        let is_same_data = (&self.cluster_id, self.generation, self.life) == (&now.cluster_id, now.generation, now.life);
-        let is_remembered = state.history.front().is_some_and(|first| first.epoch <= self.epoch);
+    /// Whether the primary of `state` has every write that this one acknowledged. The source silently skips changes that were
+    /// once confirmed.
+    fn is_preserved_in(&self, state: &ClusterState) -> bool {
+        let current = Self::of(state);
+        let is_same_data = (&self.cluster_id, self.generation, self.incarnation)
+            == (&current.cluster_id, current.generation, current.incarnation);
+        let is_in_history = state.history.front().is_some_and(|first| first.epoch <= self.epoch);
         let mut since = state.history.iter().filter(|entry| entry.epoch > self.epoch);
-        let lost_nothing = since.all(|entry| entry.reason != AppointReason::Forced && entry.lost == 0);
-        is_same_data && (self.epoch == now.epoch || (is_remembered && lost_nothing && !self.may_lose && !now.may_lose))
+        let lost_nothing = since.all(|entry| entry.reason != PromotionReason::Forced && entry.lost == 0);
+        is_same_data && (self.epoch == current.epoch || (is_in_history && lost_nothing && !self.may_lose && !current.may_lose))
     }
 }
 
-// === impl Note ===
-
-impl Note {
-    /// The same at another stage.
+impl MigrationRecord {
     #[must_use]
-    pub fn at(&self, stage: Stage) -> Self {
+    pub fn with_stage(&self, stage: Stage) -> Self {
         Self { stage, ..self.clone() }
     }
 
-    /// What the primary of `state` makes of a note that it finds. It goes on with no take-over that is not its own, and never opens or closes
-    /// a server for another cluster.
+    /// The record with which the primary of `state` continues. It never resumes another primary's cutover, and never fences or
+    /// unfences another cluster's source.
     #[must_use]
-    pub fn taken_up(&self, state: &ClusterState) -> Self {
-        let voucher = Voucher::of(state);
-        let is_ours = voucher.cluster_id == self.voucher.cluster_id;
-        let mut note = Self { voucher, ..self.clone() };
+    pub fn resumed(&self, state: &ClusterState) -> Self {
+        let voucher = PrimaryStamp::of(state);
+        let same_cluster = voucher.cluster_id == self.voucher.cluster_id;
+        let mut record = Self { voucher, ..self.clone() };
         if !Stage::READ_ONLY.contains(&self.stage) {
-            return if is_ours { self.clone() } else { note.at(Stage::Done) };
+            return if same_cluster { self.clone() } else { record.with_stage(Stage::Done) };
         }
-        if !self.voucher.is_continued(state) {
-            note.copies.values_mut().for_each(|print| *print = None);
+        if !self.voucher.is_preserved_in(state) {
+            record.copies.values_mut().for_each(|fingerprint| *fingerprint = None);
         }
-        note.at(if is_ours && self.stage != Stage::Following { Stage::Opening } else { Stage::Following })
+        record.with_stage(if same_cluster && self.stage != Stage::Following { Stage::Opening } else { Stage::Following })
     }
 }
 

@@ -3,19 +3,20 @@
 //! ```text
 //!   Order (ballot) ─┐                        ┌─► Persist, Arm, Kill, Op (one at a time), Announce
 //!   supervisor ─────┤  [ Record ] durable    │
-//!   probes, status ─┼─►[ Goal   ] ordered ───┼─► Answer, Notice, Renew
-//!   state, grants ──┘  [ Server ] as it is   └─► Propose
+//!   probes, status ─┼─►[ Goal   ] desired ───┼─► Answer, Notice, Renew
+//!   state, grants ──┘  [ Server ] observed   └─► Propose
 //! ```
 //!
-//! Level-triggered: each event updates what is known, then `advance` compares what is with what is ordered and starts the next
-//! operation, one at a time on the main lane. The lane of the sync set runs beside it ([`sync`]), because waiting for an
-//! acknowledgement must never hold up a fence.
+//! Level-triggered: each event updates the observed state. Then `advance` compares it with the goal and starts the next
+//! operation. The main lane runs one operation at a time. The sync set has its own lane ([`sync`]), because waiting for an
+//! acknowledgement must never delay fencing.
 
 mod advance;
 mod apply_time;
 mod backoff;
 mod dispatch;
 mod drain;
+mod durable_replies;
 mod events;
 mod fencing;
 mod following;
@@ -29,7 +30,6 @@ mod orders;
 mod outage;
 mod outcomes;
 mod process;
-mod promises;
 mod reclone;
 mod record;
 mod report;
@@ -49,23 +49,24 @@ pub use events::{Input, Output};
 pub use fencing::Fence;
 pub use goal::Goal;
 pub use health::{Health, ProbeKind};
-pub use operation::{Aid, Op, OpOutcome, ServerFacts};
-pub use record::{Exchange, Record};
-pub use server::{HeldFacts, Server, What};
+pub use operation::{Op, OpOutcome, ServerFacts, StartupAid};
+pub use record::{DataSwap, Record};
+pub use server::{FrozenFacts, Server, ServerMode};
 pub use silent_primary::Responder;
 pub use sync::{AttachedReplica, SyncOp};
 
 use backoff::StartLimiter;
-use promises::Vacating;
+use durable_replies::StepDown;
 use reclone::Reclone;
 
+pub use crate::compat::names::member::*;
 use crate::ids::{EngineKind, Epoch, MemberId, Nonce};
 use crate::lease::Holder;
 use crate::position::Position;
 use crate::state::ClusterState;
 use crate::time::{Clocks, Deadline};
 
-/// One member's decisions.
+/// The state machine of one member.
 #[derive(Debug)]
 pub struct Member {
     pub(crate) config: MemberConfig,
@@ -73,45 +74,45 @@ pub struct Member {
     pub(crate) record: Record,
     pub(crate) persisted: u64,
     pub(crate) persist_next: u64,
-    /// What others may be told of `record.vacated`.
+    /// The durable value of `record.vacated`. Only this may be reported.
     pub(crate) vacated_durable: Epoch,
-    /// The sync version by which the receiver is set up.
+    /// The sync set version for which the receiver is configured.
     pub(crate) receiver_version: u64,
-    /// The write of the newest `record.sync_version`.
+    /// The sequence number of the last write of `record.sync_version`.
     pub(crate) version_seq: u64,
-    /// The write of the newest `record.unsynced`.
-    pub(crate) memory_seq: u64,
+    /// The same for `record.unsynced`.
+    pub(crate) unsynced_seq: u64,
     pub(crate) supervisor: Option<Nonce>,
     pub(crate) server: Server,
     pub(crate) goal: Goal,
     pub(crate) goal_seq: u64,
-    pub(crate) vacating: Option<Vacating>,
+    pub(crate) step_down: Option<StepDown>,
     pub(crate) empty_dir: bool,
     pub(crate) follow_not_before: Option<Clocks>,
     /// Separate from `follow_not_before`, which would delay the return into the sync set.
     pub(crate) disable_acks_not_before: Option<Clocks>,
-    /// Since when it should receive, and nothing tries to.
-    unheard_since: Option<Clocks>,
+    /// Since when the receiver has been stopped although it should run.
+    receiver_stopped_at: Option<Clocks>,
     /// See [`Input::FollowAnew`].
-    pub(crate) follow_anew: bool,
-    /// Failed attempts to follow since the last one that did not.
+    pub(crate) reset_receiver: bool,
+    /// Consecutive failed attempts to start replication.
     pub(crate) follow_failures: u32,
-    /// How the server ended while it was being started.
-    pub(crate) start_ended: Option<String>,
+    /// Why the server exited during its start.
+    pub(crate) start_exit: Option<String>,
     /// See [`OpOutcome::Waits`].
-    pub(crate) waits: bool,
-    /// Others are about to replace the primary, while the server starts.
-    pub(crate) deserted: bool,
+    pub(crate) needs_wal: bool,
+    /// A failover began while this server was starting.
+    pub(crate) failover_pending: bool,
     pub(crate) admit_not_before: Option<Clocks>,
     /// When the running drain period started.
     drain_since: Option<Clocks>,
     pub(crate) started_at: Option<Clocks>,
-    pub(crate) appointed_at: Option<Clocks>,
+    pub(crate) promoted_at: Option<Clocks>,
     /// See [`Op::Promote`].
     pub(crate) timeline: Option<u32>,
     pub(crate) op: Option<RunningOp>,
     pub(crate) op_next: u64,
-    pub(crate) holder: Holder,
+    pub(crate) lease: Holder,
     pub(crate) armed: Option<(Epoch, Deadline)>,
     fencing: fencing::Fencing,
     pub(crate) health: Health,
@@ -121,65 +122,63 @@ pub struct Member {
     silent_primary: silent_primary::SilentPrimary,
     outage: outage::OutageClock,
     pub(crate) status: Option<(Clocks, ServerFacts)>,
-    /// The server's version, as it said last.
+    /// The server's last reported version.
     pub(crate) version: String,
-    /// When the server had applied all that its primary held, in the stream that it still has.
+    /// When the server was last fully caught up with its primary, on the current replication connection.
     pub(crate) applied_at: Option<Clocks>,
     apply_time: apply_time::ApplyTime,
     pub(crate) last_renew: Option<Clocks>,
-    /// When the leader answered last.
-    pub(crate) answered: Option<Clocks>,
-    /// What the leader said last that the primary holds, and when.
-    pub(crate) primary_held: Option<(Clocks, Position)>,
+    /// When the leader last replied.
+    pub(crate) last_reply: Option<Clocks>,
+    /// The primary's position in the leader's last reply, and when that arrived.
+    pub(crate) primary_position: Option<(Clocks, Position)>,
     pub(crate) sync: sync::SyncDriver,
     pub(crate) starts: StartLimiter,
-    /// The live server is on its way out.
+    /// The primary's server is about to exit.
     pub(crate) dying: bool,
-    /// Why the server was doomed, until it has ended.
-    pub(crate) doomed_for: String,
+    /// Set from the kill request until the server has exited.
+    pub(crate) kill_reason: String,
+    /// From the last order to follow: the epoch, the sync set version, and whether this member is in the set.
     pub(crate) sync_hint: Option<(Epoch, u64, bool)>,
-    pub(crate) primary_holds: Option<Position>,
-    /// From whom to copy, where that is not the primary.
+    pub(crate) primary_min_position: Option<Position>,
+    /// The member to clone, if it is not the primary.
     pub(crate) donor: Option<MemberId>,
     pub(crate) reclone: Reclone,
-    /// The restore that could not be carried out here.
-    pub(crate) not_restored: Option<u64>,
-    /// The write of the newest `record.exchange`.
-    pub(crate) exchange_seq: u64,
-    pub(crate) trouble: String,
-    /// Since when it is asked to stop, and for how long it may wait for a successor.
+    /// The number of the restore that failed on this member.
+    pub(crate) failed_restore: Option<u64>,
+    /// The sequence number of the last write of `record.exchange`.
+    pub(crate) swap_seq: u64,
+    pub(crate) problem: String,
+    /// When the agent was asked to shut down, and how long it may wait for a successor.
     pub(crate) leaving: Option<(Clocks, Duration)>,
     shutdown: shutdown::Shutdown,
     pub(crate) serving_since: Option<Clocks>,
-    /// See [`crate::message::Announce::awaits_replica`]: in this epoch.
+    /// The epoch in which [`crate::message::Announce::awaits_replica`] is set.
     pub(crate) awaits_replica: Option<Epoch>,
-    /// In how many statuses in a row the position has moved, or not all was applied.
-    pub(crate) moves: u8,
-    pub(crate) served_proposed: Option<(Epoch, u64, Clocks)>,
-    pub(crate) publish_marks: BTreeMap<String, f64>,
+    /// Consecutive status polls that showed a new position or an apply lag.
+    pub(crate) busy_polls: u8,
+    pub(crate) serving_proposal: Option<(Epoch, u64, Clocks)>,
+    pub(crate) phases_ms: BTreeMap<String, f64>,
     pub(crate) out: VecDeque<Output>,
 }
 
-/// What a member is told at start.
+/// A member's configuration at startup.
 #[derive(Clone, Debug)]
 pub struct MemberConfig {
-    /// Itself.
     pub id: MemberId,
-    /// Votes only.
+    /// The member votes and has no database.
     pub witness: bool,
-    /// The engine.
     pub engine: EngineKind,
     /// Random, drawn at each start of the agent.
     pub incarnation: u64,
     /// Where its database accepts connections.
     pub database_address: String,
-    /// The machine's boot: another number after each. 0: not known, and then its server syncs before it acknowledges.
+    /// Identifies the host's current boot. 0 if unknown, in which case the server syncs to disk before it acknowledges.
     pub boot: u64,
     /// How long a former primary keeps no client session: see [`Member::is_draining`].
     pub drain: Duration,
 }
 
-/// The operation that runs.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct RunningOp {
     pub(crate) id: u64,
@@ -189,24 +188,22 @@ pub(crate) struct RunningOp {
     pub(crate) epoch: Epoch,
 }
 
-// === impl Member ===
-
 impl Member {
-    /// A member with the record that it wrote last.
+    /// Creates a member from its last persisted record.
     #[must_use]
     pub fn new(config: MemberConfig, mut record: Record) -> Self {
-        record.wake(config.boot, config.incarnation);
+        record.detect_reboot(config.boot, config.incarnation);
         record.received.get_or_insert(record.newest);
-        let mut holder = Holder::default();
-        // A late answer to the predecessor's request must match none of ours.
-        holder.start_above((config.incarnation & 0xFFFF_FFFF) << 20);
+        let mut lease = Holder::default();
+        // A late reply to the previous agent process must not match a new request.
+        lease.start_above((config.incarnation & 0xFFFF_FFFF) << 20);
         let vacated_durable = record.vacated;
         Self {
             config,
             vacated_durable,
             receiver_version: 0,
             version_seq: 0,
-            memory_seq: 0,
+            unsynced_seq: 0,
             state: Arc::new(ClusterState::default()),
             record,
             persisted: 0,
@@ -215,24 +212,24 @@ impl Member {
             server: Server::Unknown,
             goal: Goal::None,
             goal_seq: 0,
-            vacating: None,
+            step_down: None,
             empty_dir: false,
             follow_not_before: None,
             disable_acks_not_before: None,
-            unheard_since: None,
-            follow_anew: false,
+            receiver_stopped_at: None,
+            reset_receiver: false,
             follow_failures: 0,
-            start_ended: None,
-            waits: false,
-            deserted: false,
+            start_exit: None,
+            needs_wal: false,
+            failover_pending: false,
             admit_not_before: None,
             drain_since: None,
             started_at: None,
-            appointed_at: None,
+            promoted_at: None,
             timeline: None,
             op: None,
             op_next: 0,
-            holder,
+            lease,
             armed: None,
             fencing: fencing::Fencing::default(),
             health: Health::default(),
@@ -245,37 +242,37 @@ impl Member {
             applied_at: None,
             apply_time: apply_time::ApplyTime::default(),
             last_renew: None,
-            answered: None,
-            primary_held: None,
+            last_reply: None,
+            primary_position: None,
             sync: sync::SyncDriver::default(),
             starts: StartLimiter::default(),
             dying: false,
-            doomed_for: String::new(),
+            kill_reason: String::new(),
             sync_hint: None,
-            primary_holds: None,
+            primary_min_position: None,
             donor: None,
             reclone: Reclone::default(),
-            not_restored: None,
-            exchange_seq: 0,
-            trouble: String::new(),
+            failed_restore: None,
+            swap_seq: 0,
+            problem: String::new(),
             leaving: None,
             shutdown: shutdown::Shutdown::default(),
             serving_since: None,
             awaits_replica: None,
-            moves: 0,
-            served_proposed: None,
-            publish_marks: BTreeMap::new(),
+            busy_polls: 0,
+            serving_proposal: None,
+            phases_ms: BTreeMap::new(),
             out: VecDeque::new(),
         }
     }
 
-    /// Takes one event, returns what is to be done, in order.
+    /// Handles one event and returns the actions to perform, in order.
     pub fn step(&mut self, now: Clocks, input: Input) -> Vec<Output> {
         self.observe_writes(now);
-        self.take(now, input);
+        self.dispatch(now, input);
         self.advance(now);
         self.drive_sync(now);
-        self.let_all_in(now);
+        self.admit_all_clients(now);
         self.out.drain(..).collect()
     }
 
@@ -300,8 +297,8 @@ impl Member {
         self.state.epoch.max(self.record.newest)
     }
 
-    pub(crate) fn lease_fits(&self, epoch: Epoch, now: Clocks) -> bool {
+    pub(crate) fn has_lease_margin(&self, epoch: Epoch, now: Clocks) -> bool {
         let settings = &self.state.settings;
-        self.holder.left(epoch, now) > self.holder.scaled(Duration::from_millis(settings.stop_budget_ms), settings.lease())
+        self.lease.left(epoch, now) > self.lease.scaled(Duration::from_millis(settings.stop_budget_ms), settings.lease())
     }
 }

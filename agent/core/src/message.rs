@@ -4,8 +4,8 @@
 //!   every member ── Renew{report} ──► leader ── RenewReply ──►     each renew interval; the primary's asks for a lease
 //!   coordinator ── Order{ballot} ──► member ── Answer ──►          freeze, follow, promote, demote
 //!   primary ── Announce ──► all                                    routers connect or hold
-//!   serving member ── Propose ──► leader
-//!   newcomer ── Join ──► any member ──► leader
+//!   primary ── Propose ──► leader
+//!   joining member ── Join ──► any member ──► leader
 //! ```
 
 mod join;
@@ -18,10 +18,11 @@ use serde::{Deserialize, Serialize};
 
 pub use join::{Join, JoinReply};
 pub use notification::{Announce, Notice, NoticeKind};
-pub use order::{Answer, FrozenAnswer, Order, Unfit};
+pub use order::{Answer, FrozenAnswer, Ineligible, Order};
 pub use renew::{PeerSummary, Renew, RenewReply};
-pub use report::{LastWritable, Memory, Receiver, Report, Role, ServerStatus};
+pub use report::{AckedWrites, LastWritable, Receiver, Report, Role, ServerStatus};
 
+pub use crate::compat::names::message::*;
 use crate::ids::MemberId;
 use crate::state::{Applied, Command};
 use crate::view::{ClusterView, MemberView};
@@ -34,11 +35,11 @@ pub enum PeerRequest {
     Renew(Box<Renew>),
     /// Order of the coordinator.
     Order(Order),
-    /// Something happened that the coordinator wants to know before the next renewal.
+    /// An event that the coordinator must know before the next renewal.
     Notice(Notice),
     /// Proposal, for the leader.
     Propose(Command),
-    /// News for the routers.
+    /// The primary's state, for the routers.
     Announce(Announce),
     /// Why a switchover would not succeed; for the leader.
     SwitchoverObstacle(Option<MemberId>),
@@ -48,34 +49,33 @@ pub enum PeerRequest {
     ProbeServer(MemberId),
     /// Commit empty transactions with these errant GTIDs; for a MySQL primary. An agent that does not know it answers 400.
     CoverErrant(crate::Position),
-    /// Remove this member, or say what stands against it; for the leader.
+    /// Remove this member, or reply why not; for the leader.
     Retire {
-        /// Whom.
         member: MemberId,
-        /// Even if the cluster tolerates less without it.
+        /// Accept a lower fault tolerance.
         force: bool,
         /// Check only.
         dry_run: bool,
     },
-    /// Copy your data anew.
+    /// Reclone the receiving member.
     Reinit,
-    /// Take me in, or tell me whether I belong to the cluster still; any member answers, or asks the leader.
+    /// Admit the sender, or confirm that it is still a member. Any member replies, or asks the leader.
     Join(Box<Join>),
-    /// What this member knows of itself.
+    /// The receiving member's own status.
     MemberStatus,
-    /// What the leader knows of the cluster.
+    /// The leader's view of the cluster.
     ClusterStatus,
-    /// The same with no more of the history than its newest entries. An agent that does not know it answers 400.
+    /// The same with only the newest history entries. An agent that does not know it answers 400.
     PresentStatus,
     /// The database CA with its key. An agent that does not know it answers 400.
     DatabaseCa,
-    /// What the server's tables hold. An agent that does not know it answers 400.
-    Verify(Box<crate::verify::Question>),
+    /// A query of the table consistency check. An agent that does not know it answers 400.
+    Verify(Box<crate::verify::VerifyRequest>),
     /// Whether the member knows, and uses, the passwords of this proof ([`Passwords`]). An agent that does not know it answers 400.
     Passwords {
-        /// Random, so that no proof fits a second question.
+        /// Random, so that a proof cannot be replayed.
         nonce: u64,
-        /// Of the passwords that the accounts are to have.
+        /// Derived from the accounts' new passwords.
         proof: String,
     },
 }
@@ -110,14 +110,14 @@ pub enum PeerReply {
     Done,
     /// The callee is not the leader; it names the one it knows.
     NotLeader(Option<MemberId>),
-    /// The callee could not; in words.
+    /// The request failed, with this message.
     Failed(String),
 }
 
-/// How far a member is with new passwords of Regent's accounts.
+/// A member's progress in a rotation of Regent's own passwords.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Passwords {
-    /// Its files begin with them.
+    /// The new passwords come first in its password files.
     pub knows: bool,
     /// Its agent and its server's receiver use them.
     pub uses: bool,

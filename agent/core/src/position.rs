@@ -29,17 +29,14 @@ pub enum Position {
     Postgres(WalPosition),
 }
 
-/// A text that is no position.
+/// A position could not be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("'{text}' is no {what}")]
 pub struct PositionError {
-    /// What it should have been.
+    /// The expected kind of position.
     pub what: &'static str,
-    /// The text as it was found.
     pub text: String,
 }
-
-// === impl Position ===
 
 impl Position {
     /// The position of a server that holds nothing.
@@ -56,22 +53,22 @@ impl Position {
     #[must_use]
     pub fn contains(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Mysql(mine), Self::Mysql(theirs)) => mine.contains(theirs),
-            (Self::Mariadb(mine), Self::Mariadb(theirs)) => mine.contains(theirs),
-            (Self::Postgres(mine), Self::Postgres(theirs)) => mine.contains(theirs),
+            (Self::Mysql(left), Self::Mysql(right)) => left.contains(right),
+            (Self::Mariadb(left), Self::Mariadb(right)) => left.contains(right),
+            (Self::Postgres(left), Self::Postgres(right)) => left.contains(right),
             _ => false,
         }
     }
 
-    /// Number of transactions (MySQL, MariaDB) or bytes (PostgreSQL) that `other` has beyond `self`; `None` when the
-    /// histories have parted. For lag and loss figures, never for a decision.
+    /// Number of transactions (MySQL, MariaDB) or bytes (PostgreSQL) that `other` has beyond `self`. `None` if the histories have
+    /// diverged. Meant for measuring lag and data loss.
     #[must_use]
     pub fn missing_from(&self, other: &Self) -> Option<u64> {
         match (self, other) {
-            (Self::Mysql(mine), Self::Mysql(theirs)) => Some(theirs.count_missing_in(mine)),
-            (Self::Mariadb(mine), Self::Mariadb(theirs)) => Some(theirs.count_missing_in(mine)),
-            (Self::Postgres(mine), Self::Postgres(theirs)) => {
-                mine.same_history(theirs).then(|| theirs.lsn.0.saturating_sub(mine.lsn.0))
+            (Self::Mysql(left), Self::Mysql(right)) => Some(right.count_missing_in(left)),
+            (Self::Mariadb(left), Self::Mariadb(right)) => Some(right.count_missing_in(left)),
+            (Self::Postgres(left), Self::Postgres(right)) => {
+                left.same_history(right).then(|| right.lsn.0.saturating_sub(left.lsn.0))
             }
             _ => None,
         }
@@ -99,13 +96,13 @@ impl Position {
         self.amount() == 0
     }
 
-    /// `other` without what originates from servers that are neither `origins` nor known to `floor`: errant transactions
-    /// were never acknowledged by this cluster, so they are reported and not required.
+    /// This position without the transactions that neither come from `origins` nor are in `baseline`. The cluster never
+    /// acknowledged such errant transactions, so they are reported but not required.
     #[must_use]
-    pub fn without_errant(&self, floor: &Self, origins: &[String]) -> Self {
-        match (self, floor) {
-            (Self::Mysql(set), Self::Mysql(floor)) => Self::Mysql(set.without_errant(floor, origins)),
-            (Self::Mariadb(gtids), Self::Mariadb(floor)) => Self::Mariadb(gtids.without_errant(floor, origins)),
+    pub fn without_errant(&self, baseline: &Self, origins: &[String]) -> Self {
+        match (self, baseline) {
+            (Self::Mysql(set), Self::Mysql(baseline)) => Self::Mysql(set.without_errant(baseline, origins)),
+            (Self::Mariadb(gtids), Self::Mariadb(baseline)) => Self::Mariadb(gtids.without_errant(baseline, origins)),
             _ => self.clone(),
         }
     }

@@ -11,12 +11,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::coordinator::enough;
+pub use crate::compat::names::preflight::*;
+use crate::coordinator::enough_answers;
 use crate::state::SyncMode;
 use crate::{ClusterState, MemberId, Position};
 
 /// How long each check waits. A switchover that passes stalls writes for less than this.
-pub const LIMIT: Duration = Duration::from_secs(1);
+pub const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a member is asked to check.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -34,7 +35,7 @@ pub enum Check {
 pub enum Readiness {
     /// It passed, and the server has this position.
     Ready(Position),
-    /// What is in the way.
+    /// Why the switchover must wait.
     Blocked(String),
 }
 
@@ -55,7 +56,7 @@ pub fn blocker(state: &ClusterState, to: Option<MemberId>, blocked: &BTreeMap<Me
     let mut ready = replicas(state, to);
     ready.retain(|id| !blocked.contains_key(id));
     let has_target = targets(state, to).any(|id| ready.contains(&id));
-    let passes = blocked.is_empty() || (has_target && (state.sync.mode != SyncMode::Sync || enough(state, &ready)));
+    let passes = blocked.is_empty() || (has_target && (state.sync.mode != SyncMode::Sync || enough_answers(state, &ready)));
     (!passes).then(|| blocked.iter().map(|(id, reason)| describe(state, *id, reason)).collect::<Vec<_>>().join("; "))
 }
 

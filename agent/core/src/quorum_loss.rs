@@ -2,13 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use crate::compat::names::quorum_loss::*;
 use crate::{ClusterState, MemberId};
 
-/// The peer addresses of the members that are given up. The operator must have `named` all others, and `me` must have data.
-///
-/// # Errors
-/// The reason for the refusal.
-pub fn given_up(state: &ClusterState, me: MemberId, named: &BTreeSet<MemberId>) -> Result<BTreeMap<MemberId, String>, String> {
+/// The peer addresses of the members declared lost. The operator must have `named` all others, and `me` must have data.
+pub fn lost_members(
+    state: &ClusterState,
+    me: MemberId,
+    named: &BTreeSet<MemberId>,
+) -> Result<BTreeMap<MemberId, String>, String> {
     if state.members.get(&me).is_some_and(|info| info.witness) {
         return Err(format!(
             "{me} is a witness and has no data: recover a database member; if none is left, restore a backup into a new cluster"
@@ -23,14 +25,11 @@ pub fn given_up(state: &ClusterState, me: MemberId, named: &BTreeSet<MemberId>) 
     Ok(addresses)
 }
 
-/// Refuses while a member that was given up accepts connections, because it may be a writable primary. The agent checks this on the
+/// Refuses while a member declared lost accepts connections, because it may be a writable primary. The agent checks this on the
 /// request, and again before it rewrites its Raft log.
-///
-/// # Errors
-/// The reason for the refusal.
 pub fn check_unreachable(reachable: impl IntoIterator<Item = MemberId>) -> Result<(), String> {
-    reachable.into_iter().next().map_or(Ok(()), |who| {
-        Err(format!("{who} is still reachable: stop its agent and its server permanently first, or restore the quorum"))
+    reachable.into_iter().next().map_or(Ok(()), |member| {
+        Err(format!("{member} is still reachable: stop its agent and its server permanently first, or restore the quorum"))
     })
 }
 
@@ -40,13 +39,13 @@ mod tests {
     use crate::state::MemberInfo;
 
     #[test]
-    fn only_a_member_with_data_goes_on_alone_and_only_without_all_others() {
+    fn recovery_needs_a_database_member_and_all_others_declared_lost() {
         let member = |id: u64, witness: bool| (MemberId(id), MemberInfo { witness, ..MemberInfo::default() });
         let members = BTreeMap::from([member(1, false), member(2, false), member(3, true)]);
         let state = ClusterState { members, ..ClusterState::default() };
         let ids = |ids: [u64; 2]| BTreeSet::from(ids.map(MemberId));
-        assert!(given_up(&state, MemberId(1), &ids([2, 3])).unwrap().keys().eq(&ids([2, 3])));
-        assert!(given_up(&state, MemberId(1), &ids([2, 2])).unwrap_err().contains("m2, m3"));
-        assert!(given_up(&state, MemberId(3), &ids([1, 2])).unwrap_err().contains("m3 is a witness"));
+        assert!(lost_members(&state, MemberId(1), &ids([2, 3])).unwrap().keys().eq(&ids([2, 3])));
+        assert!(lost_members(&state, MemberId(1), &ids([2, 2])).unwrap_err().contains("m2, m3"));
+        assert!(lost_members(&state, MemberId(3), &ids([1, 2])).unwrap_err().contains("m3 is a witness"));
     }
 }

@@ -17,7 +17,7 @@ macro_rules! reasons {
         }
 
         impl Reason {
-            /// Every reason with its meaning and the operator's next step. A test holds the manual's list to it.
+            /// Every reason with its meaning and the operator's next step. A test checks the manual's list against it.
             pub const CATALOG: &[(Self, &str, &str)] = &[$((Self::$code, $meaning, $next_step)),+];
 
             /// The stable name.
@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_is_found_whatever_the_words_are() {
+    fn reason_is_found_by_code_regardless_of_wording() {
         for (reason, ..) in Reason::CATALOG {
             let message = format!("[::1]:8008: {} (signal 9)", reason.tag("any words"));
             assert_eq!(Reason::of(&message), Some(*reason));

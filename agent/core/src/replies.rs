@@ -10,7 +10,7 @@ use crate::Reason;
 /// The body of every error.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorReply {
-    /// The message for people.
+    /// The human-readable message.
     pub error: String,
     /// The [`Reason`] code. Older agents send none.
     #[serde(default)]

@@ -7,7 +7,7 @@ use std::ops::Not;
 use serde::{Deserialize, Serialize};
 
 use crate::Epoch;
-use crate::backup::RestoreWish;
+use crate::backup::RestoreAction;
 
 /// `POST /switchover` and `POST /failover`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ pub struct Verify {
 #[serde(deny_unknown_fields)]
 pub struct Restore {
     /// The recovery target, or the step to take.
-    pub to: RestoreWish,
+    pub to: RestoreAction,
     /// The backup history to restore from.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub founding: Option<String>,
@@ -106,8 +106,8 @@ pub struct TakeBack {
     pub epoch: Epoch,
 }
 
-impl From<RestoreWish> for Restore {
-    fn from(to: RestoreWish) -> Self {
+impl From<RestoreAction> for Restore {
+    fn from(to: RestoreAction) -> Self {
         Self { to, founding: None, backup: None, hold_events: false, dry_run: false }
     }
 }
@@ -121,6 +121,6 @@ mod tests {
     #[test]
     fn fields_that_older_agents_refuse_are_omitted() {
         assert_eq!(json!(ChangePrimary::default()), json!({}));
-        assert_eq!(json!(Restore::from(RestoreWish::Done)), json!({ "to": RestoreWish::Done }));
+        assert_eq!(json!(Restore::from(RestoreAction::Done)), json!({ "to": RestoreAction::Done }));
     }
 }

@@ -6,13 +6,14 @@
 //!
 //! Each step follows from the replicated state and the ticket, so a restarted agent continues and never swaps twice.
 
-use crate::backup::{RestoreWish, UpgradeStep};
+use crate::backup::{RestoreAction, UpgradeStep};
+pub use crate::compat::names::restore::*;
 use crate::settings::Durability;
 use crate::state::{Command, Phase, SyncMode};
 use crate::{ClusterState, MemberId};
 
-/// The least time that an upgrade or its rollback is given, in seconds.
-pub const UPGRADE_LEAST_S: u32 = 600;
+/// The minimum timeout of an upgrade or its rollback.
+pub const UPGRADE_MIN_TIMEOUT_S: u32 = 600;
 
 /// A request to swap the data directory.
 #[derive(Clone, Debug)]
@@ -53,12 +54,12 @@ pub enum Next {
 
 /// Why `member` cannot carry out `request` now.
 #[must_use]
-pub fn obstacle(state: &ClusterState, member: MemberId, request: &RestoreWish) -> Option<&'static str> {
-    if *request == RestoreWish::Done {
+pub fn obstacle(state: &ClusterState, member: MemberId, request: &RestoreAction) -> Option<&'static str> {
+    if *request == RestoreAction::Done {
         return None;
     }
     // A rehearsal does not change the cluster.
-    if state.settings.durability == Durability::Strict && *request != RestoreWish::Upgrade(UpgradeStep::Rehearse) {
+    if state.settings.durability == Durability::Strict && *request != RestoreAction::Upgrade(UpgradeStep::Rehearse) {
         return Some(
             "durability is strict, but no replica can acknowledge writes until it has cloned the restored data: run \
              `regentctl config set durability=sync` first, and set strict again afterwards",
@@ -94,11 +95,11 @@ impl Swap {
         Next::Propose(Box::new(Command::RequestSwitchover { epoch: state.epoch, to, allow_data_loss: false, reason }))
     }
 
-    /// `None`: the member keeps no data to return to.
+    /// `None` if a rollback is requested and the member retains no pre-restore data.
     #[must_use]
     pub fn ticket(&self, state: &ClusterState) -> Option<Ticket> {
-        let kept = state.before.filter(|before| before.member == self.member);
-        let life = if self.undo { kept?.life } else { state.lives.max(state.life) + 1 };
+        let retained = state.before.filter(|before| before.member == self.member);
+        let life = if self.undo { retained?.life } else { state.lives.max(state.life) + 1 };
         Some(Ticket { since: state.lives, life })
     }
 
@@ -120,14 +121,14 @@ impl Swap {
     fn command(&self, state: &ClusterState, ticket: Ticket) -> Command {
         let (member, epoch, back, why) = (self.member, state.epoch, self.undo, format!("restored: {}", self.description));
         // The rollback of an upgrade changes the version too.
-        match self.upgrade_limit_s.or_else(|| state.is_of_other_version(ticket.life).then_some(UPGRADE_LEAST_S)) {
+        match self.upgrade_limit_s.or_else(|| state.is_of_other_version(ticket.life).then_some(UPGRADE_MIN_TIMEOUT_S)) {
             Some(limit_s) => Command::Upgrade { member, epoch, back, why, limit_s },
             None => Command::Restore { member, epoch, back, why },
         }
     }
 
     fn serves(&self, state: &ClusterState) -> bool {
-        state.names(self.member, state.epoch) && state.phase_of(state.epoch) == Some(&Phase::Serving)
+        state.is_primary_in(self.member, state.epoch) && state.phase_of(state.epoch) == Some(&Phase::Serving)
     }
 
     /// Restored data may fail to start, so a rollback does not wait for them to serve.

@@ -20,10 +20,8 @@ pub struct Policy {
     limit: u32,
 }
 
-// === impl Policy ===
-
 impl Policy {
-    /// The pause after so many attempts. `None`: the limit is reached.
+    /// The pause after `attempts` attempts. `None`: the limit is reached.
     #[must_use]
     pub fn pause(self, attempts: u32) -> Option<Duration> {
         (attempts < self.limit)

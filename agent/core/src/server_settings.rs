@@ -5,19 +5,20 @@
 
 mod init_sql;
 
+pub use crate::compat::names::server_settings::*;
 use crate::ids::EngineKind;
-pub use init_sql::only_sets;
+pub use init_sql::only_sets_session;
 
-/// A server setting that is not taken.
+/// Why a database parameter is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadServerSetting {
-    /// Regent sets it itself.
+    /// Regent manages the parameter.
     #[error("server setting '{0}' is managed by Regent: remove it")]
     Owned(String),
-    /// The server would not know it, or would read more than a name.
+    /// The name is malformed, or the server would parse it as more than a name.
     #[error("'{0}' is not a valid server setting name")]
     NoName(String),
-    /// Replicas would be shut out, or write: it does not count.
+    /// Initialisation SQL that could lock replicas out or write on them. It is not applied.
     #[error(
         "server setting '{0}' also runs for Regent's replicas, and a missing privilege would lock them out: it may only set \
          session variables (SET …), without tables or user-defined functions"
@@ -25,8 +26,8 @@ pub enum BadServerSetting {
     Runs(String),
 }
 
-/// Of both servers of the MySQL family, without the prefixes that they drop.
-const FAMILY: &str = "bind_address binlog_format chroot datadir defaults_extra_file defaults_file grant_tables init_file \
+/// Managed on both MySQL and MariaDB. The names have no option prefixes.
+const MYSQL_FAMILY: &str = "bind_address binlog_format chroot datadir defaults_extra_file defaults_file grant_tables init_file \
     innodb_flush_log_at_trx_commit log_bin log_bin_index log_replica_updates log_slave_updates networking pid_file port read_only \
     relay_log relay_log_index relay_log_purge relay_log_recovery secure_file_priv server_id slave_net_timeout slave_start socket \
     sync_binlog sync_relay_log tc_heuristic_recover transaction_read_only tx_read_only user";
@@ -51,233 +52,222 @@ const POSTGRES: &str = "allow_alter_system cluster_name config_file data_directo
     synchronous_standby_names unix_socket_directories unix_socket_permissions wal_level wal_log_hints wal_receiver_status_interval \
     wal_receiver_timeout wal_retrieve_retry_interval wal_sender_timeout";
 
-/// Owned as well, and taken: clusters had them before they were Regent's. What they say does not count. A replica that passes over errors
-/// parts from its primary without a word; the last but one shuts out all accounts that have passwords of the usual form. Why a server ended
-/// is read from its standard error. A server that was forced to start on damaged data serves them, and gives them to others.
-const WITHOUT_EFFECT: &str = "innodb_force_recovery replica_exec_mode replica_skip_errors rpl_stop_slave_timeout slave_exec_mode \
+/// Managed, but accepted and ignored, because clusters set them before Regent managed them. Skipping errors makes a replica
+/// diverge silently. Enforcing the password storage format locks out accounts with ordinary passwords. Regent reads the cause of
+/// an exit from standard error. Forced recovery serves and replicates damaged data.
+const IGNORED: &str = "innodb_force_recovery replica_exec_mode replica_skip_errors rpl_stop_slave_timeout slave_exec_mode \
     slave_preserve_commit_order slave_skip_errors caching_sha2_password_enforce_storage_format log_error";
 
-/// Owned settings that the first release accepted. Refusing them would stop an upgrade halfway, so they are ignored with a warning.
-const OWNED_LATER: &str = "binlog_directory binlog_storage_engine chroot daemonize db_user_namespace persisted_globals_load \
+/// Managed settings that the first release accepted. Refusing them would stop an upgrade halfway, so they are ignored with a
+/// warning.
+const MANAGED_LATER: &str = "binlog_directory binlog_storage_engine chroot daemonize db_user_namespace persisted_globals_load \
     protocol_compression_algorithms ssl tc_heuristic_recover transaction_read_only tx_read_only validate_config";
 
-/// The same of MariaDB alone.
-const MARIADB_WITHOUT_EFFECT: [&str; 2] = ["innodb_doublewrite", "innodb_read_only"];
+const MARIADB_IGNORED: [&str; 2] = ["innodb_doublewrite", "innodb_read_only"];
 
-/// Galera's, a way to replicate of its own. Without effect, too: images and old settings name them.
-const GALERA: &str = "wsrep_";
+/// Galera's settings are ignored too, because images and old configurations contain them.
+const GALERA_PREFIX: &str = "wsrep_";
 
-/// The same of PostgreSQL.
-const POSTGRES_WITHOUT_EFFECT: [&str; 1] = ["log_error_verbosity"];
+const POSTGRES_IGNORED: [&str; 1] = ["log_error_verbosity"];
 
-/// Whole families of names: filters make replicas that lack data, semi-sync is the promise itself.
-const FAMILIES: [&str; 6] = ["rpl_semi_sync", "replicate_", "binlog_do_", "binlog_ignore_", "group_replication", GALERA];
+/// Replication filters would leave replicas without some data, and durability depends on semi-sync.
+const MANAGED_PREFIXES: [&str; 6] =
+    ["rpl_semi_sync", "replicate_", "binlog_do_", "binlog_ignore_", "group_replication", GALERA_PREFIX];
 
-/// What the servers of the MySQL family take before a name and drop.
-const PREFIXES: [&str; 5] = ["loose_", "skip_", "disable_", "enable_", "maximum_"];
+/// The modifiers that MySQL and MariaDB accept before an option name.
+const OPTION_PREFIXES: [&str; 5] = ["loose_", "skip_", "disable_", "enable_", "maximum_"];
 
-/// One spelling for a setting's name: all servers take a hyphen for an underscore.
+/// The canonical spelling of a name. All servers treat a hyphen as an underscore.
 #[must_use]
-pub fn plain_name(given: &str) -> String {
-    given.trim().to_ascii_lowercase().replace('-', "_")
+pub fn canonical_name(option: &str) -> String {
+    option.trim().to_ascii_lowercase().replace('-', "_")
 }
 
-/// The variable that an option sets: its [`plain_name`] without the prefix `loose`.
+/// The variable that an option sets: its [`canonical_name`] without the prefix `loose`.
 #[must_use]
-pub fn variable_name(given: &str) -> String {
-    plain_name(given).trim_start_matches("loose_").to_owned()
+pub fn variable_name(option: &str) -> String {
+    canonical_name(option).trim_start_matches("loose_").to_owned()
 }
 
-/// The settings of PostgreSQL that are Regent's own.
-pub fn owned_by_postgres() -> impl Iterator<Item = &'static str> {
+/// The PostgreSQL parameters that Regent manages.
+pub fn managed_postgres() -> impl Iterator<Item = &'static str> {
     POSTGRES.split_whitespace()
 }
 
-/// Whether a user may set `given`, in any spelling that the server takes.
-///
-/// # Errors
-/// It is Regent's own, or no name.
-pub fn check(engine: EngineKind, given: &str) -> Result<(), BadServerSetting> {
-    let name = plain_name(given);
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.');
-    if !name.starts_with(|c: char| c.is_ascii_alphabetic()) || !name.chars().all(plain) {
-        return Err(BadServerSetting::NoName(given.to_owned()));
+/// Rejects a malformed name, and a managed one in any spelling that the server accepts.
+pub fn check(engine: EngineKind, option: &str) -> Result<(), BadServerSetting> {
+    let name = canonical_name(option);
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.');
+    if !name.starts_with(|c: char| c.is_ascii_alphabetic()) || !name.chars().all(is_valid) {
+        return Err(BadServerSetting::NoName(option.to_owned()));
     }
-    let owned = match engine {
-        EngineKind::Mysql => family_owns(MYSQL, &name),
-        EngineKind::Mariadb => family_owns(MARIADB, &name),
-        EngineKind::Postgres => POSTGRES.split_whitespace().any(|owned| owned == name),
+    let managed = match engine {
+        EngineKind::Mysql => is_managed(MYSQL, &name),
+        EngineKind::Mariadb => is_managed(MARIADB, &name),
+        EngineKind::Postgres => POSTGRES.split_whitespace().any(|managed| managed == name),
     };
-    if owned { Err(BadServerSetting::Owned(given.to_owned())) } else { Ok(()) }
+    if managed { Err(BadServerSetting::Owned(option.to_owned())) } else { Ok(()) }
 }
 
-/// The same for a value: one that Regent gives the setting itself is taken, for it stood there before the setting was Regent's.
-///
-/// # Errors
-/// As [`check`].
-pub fn check_value(engine: EngineKind, given: &str, value: &str) -> Result<(), BadServerSetting> {
-    if is_tolerated(engine, given, value) { Ok(()) } else { check_strictly(engine, given, value) }
+/// Like [`check`], but accepts the value that Regent itself sets, which may predate its managing the parameter.
+pub fn check_value(engine: EngineKind, option: &str, value: &str) -> Result<(), BadServerSetting> {
+    if is_tolerated(engine, option, value) { Ok(()) } else { check_strictly(engine, option, value) }
 }
 
-/// Whether an owned setting is accepted only because the first release accepted it. It has no effect.
+/// Whether a managed setting is accepted only because the first release accepted it. It has no effect.
 #[must_use]
-pub fn is_tolerated(engine: EngineKind, given: &str, value: &str) -> bool {
-    if !matches!(check_strictly(engine, given, value), Err(BadServerSetting::Owned(_))) {
+pub fn is_tolerated(engine: EngineKind, option: &str, value: &str) -> bool {
+    if !matches!(check_strictly(engine, option, value), Err(BadServerSetting::Owned(_))) {
         return false;
     }
-    let name = plain_name(given);
-    let is_later = |owned: &str| OWNED_LATER.split_whitespace().any(|later| later == owned) || is_without_effect(engine, owned);
+    let name = canonical_name(option);
+    let is_later = |managed: &str| MANAGED_LATER.split_whitespace().any(|later| later == managed) || is_ignored(engine, managed);
     if engine == EngineKind::Postgres {
         return is_later(&name);
     }
     // An abbreviation may stand for several settings.
-    let name = bare(&name);
+    let name = strip_prefixes(&name);
     let matches =
-        |owned: &&String| owned.starts_with(name) || owned.strip_suffix('*').is_some_and(|family| name.starts_with(family));
-    family_owned(engine).iter().filter(matches).all(|owned| is_later(owned))
+        |managed: &&String| managed.starts_with(name) || managed.strip_suffix('*').is_some_and(|prefix| name.starts_with(prefix));
+    managed_mysql_family(engine).iter().filter(matches).all(|managed| is_later(managed))
 }
 
-fn check_strictly(engine: EngineKind, given: &str, value: &str) -> Result<(), BadServerSetting> {
-    let name = plain_name(given);
+fn check_strictly(engine: EngineKind, option: &str, value: &str) -> Result<(), BadServerSetting> {
+    let name = canonical_name(option);
     match (engine, name.as_str(), value.trim().to_ascii_lowercase().as_str()) {
         (EngineKind::Postgres, "password_encryption", "scram-sha-256" | "'scram-sha-256'")
         | (EngineKind::Mariadb, "require_secure_transport", "off" | "0" | "false")
         | (EngineKind::Mysql, "ssl", "on" | "1" | "true") => Ok(()),
-        // The agent speaks without.
+        // The agent connects without compression.
         (EngineKind::Mysql, "protocol_compression_algorithms", algorithms) if algorithms.contains("uncompressed") => Ok(()),
-        _ if is_without_effect(engine, given) => Ok(()),
-        _ => check(engine, given),
+        _ if is_ignored(engine, option) => Ok(()),
+        _ => check(engine, option),
     }
 }
 
-/// Whether SQL that runs for replicas, too, does no more than it may. Clusters had such settings before that was asked: where somebody
-/// looks it is refused, elsewhere it is told and left out.
-///
-/// # Errors
-/// [`BadServerSetting::Runs`].
-pub fn check_run(engine: EngineKind, given: &str, value: &str) -> Result<(), BadServerSetting> {
-    let runs = engine != EngineKind::Postgres && init_sql::is_run(&plain_name(given)) && !only_sets(value);
-    if runs { Err(BadServerSetting::Runs(given.to_owned())) } else { Ok(()) }
+/// Checks that initialisation SQL, which also runs for replicas, only sets session variables. Older clusters may violate this, so
+/// callers reject it only where a user sees the error. Elsewhere they warn and omit it.
+pub fn check_init_sql(engine: EngineKind, option: &str, value: &str) -> Result<(), BadServerSetting> {
+    let is_unsafe = engine != EngineKind::Postgres && init_sql::is_init_sql(&canonical_name(option)) && !only_sets_session(value);
+    if is_unsafe { Err(BadServerSetting::Runs(option.to_owned())) } else { Ok(()) }
 }
 
-/// Whether the server is given what [`check_value`] has taken.
+/// Whether a setting that [`check_value`] accepted is passed to the server.
 #[must_use]
-pub fn counts(engine: EngineKind, given: &str, value: &str) -> bool {
-    !is_without_effect(engine, given) && !is_tolerated(engine, given, value) && check_run(engine, given, value).is_ok()
+pub fn is_applied(engine: EngineKind, option: &str, value: &str) -> bool {
+    !is_ignored(engine, option) && !is_tolerated(engine, option, value) && check_init_sql(engine, option, value).is_ok()
 }
 
-/// Whether [`check_value`] takes the setting and Regent's own value counts all the same: somebody should be told.
+/// Whether [`check_value`] accepts the setting but Regent's own value applies. The user should be warned.
 #[must_use]
-pub fn is_without_effect(engine: EngineKind, given: &str) -> bool {
-    let name = plain_name(given);
-    let name = if engine == EngineKind::Postgres { name.as_str() } else { bare(&name) };
+pub fn is_ignored(engine: EngineKind, option: &str) -> bool {
+    let name = canonical_name(option);
+    let name = if engine == EngineKind::Postgres { name.as_str() } else { strip_prefixes(&name) };
     match engine {
-        EngineKind::Postgres => POSTGRES_WITHOUT_EFFECT.contains(&name),
-        EngineKind::Mariadb if MARIADB_WITHOUT_EFFECT.contains(&name) => true,
+        EngineKind::Postgres => POSTGRES_IGNORED.contains(&name),
+        EngineKind::Mariadb if MARIADB_IGNORED.contains(&name) => true,
         EngineKind::Mysql | EngineKind::Mariadb => {
-            name.starts_with(GALERA) || WITHOUT_EFFECT.split_whitespace().any(|owned| owned == name)
+            name.starts_with(GALERA_PREFIX) || IGNORED.split_whitespace().any(|managed| managed == name)
         }
     }
 }
 
-/// All that Regent owns of a server of the MySQL family, for whoever meets full names only. A name that ends in `*` stands for all that
-/// begin so.
+/// The full names of all managed MySQL or MariaDB parameters. A trailing `*` matches any suffix.
 #[must_use]
-pub fn family_owned(engine: EngineKind) -> Vec<String> {
-    let own = if engine == EngineKind::Mariadb { MARIADB } else { MYSQL };
-    let names = [FAMILY, own, WITHOUT_EFFECT].into_iter().flat_map(str::split_whitespace).map(str::to_owned);
-    names.chain(FAMILIES.iter().map(|family| format!("{family}*"))).collect()
+pub fn managed_mysql_family(engine: EngineKind) -> Vec<String> {
+    let specific = if engine == EngineKind::Mariadb { MARIADB } else { MYSQL };
+    let names = [MYSQL_FAMILY, specific, IGNORED].into_iter().flat_map(str::split_whitespace).map(str::to_owned);
+    names.chain(MANAGED_PREFIXES.iter().map(|prefix| format!("{prefix}*"))).collect()
 }
 
-/// A name without what the servers of the MySQL family take before it.
-fn bare(mut name: &str) -> &str {
-    while let Some(rest) = PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix)) {
+fn strip_prefixes(mut name: &str) -> &str {
+    while let Some(rest) = OPTION_PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix)) {
         name = rest;
     }
     name
 }
 
-/// These servers take prefixes and abbreviations, too.
-fn family_owns(engine: &str, name: &str) -> bool {
-    let name = bare(name);
-    let mut owned = [FAMILY, engine, WITHOUT_EFFECT].into_iter().flat_map(str::split_whitespace);
-    owned.any(|owned| owned.starts_with(name))
-        || FAMILIES.iter().any(|family| name.starts_with(family) || family.starts_with(name))
+/// MySQL and MariaDB also accept option prefixes and abbreviations.
+fn is_managed(specific: &str, name: &str) -> bool {
+    let name = strip_prefixes(name);
+    let mut managed = [MYSQL_FAMILY, specific, IGNORED].into_iter().flat_map(str::split_whitespace);
+    managed.any(|managed| managed.starts_with(name))
+        || MANAGED_PREFIXES.iter().any(|prefix| name.starts_with(prefix) || prefix.starts_with(name))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn owned(engine: EngineKind, name: &str) -> bool {
+    fn managed(engine: EngineKind, name: &str) -> bool {
         matches!(check(engine, name), Err(BadServerSetting::Owned(_)))
     }
 
-    /// All that the servers of the MySQL family take for this name.
-    fn disguises(name: &str) -> Vec<String> {
+    /// The spellings that MySQL and MariaDB accept for this name.
+    fn spellings(name: &str) -> Vec<String> {
         let name = name.replace('*', "x");
-        let prefixed = PREFIXES.iter().map(|prefix| format!("{prefix}{name}"));
-        // A beginning that no other option has.
-        let beginning = name[..name.len() - 1].to_owned();
-        let mut all: Vec<String> = prefixed.chain([beginning, format!("loose_skip_{name}"), name.clone()]).collect();
+        let prefixed = OPTION_PREFIXES.iter().map(|prefix| format!("{prefix}{name}"));
+        // An unambiguous abbreviation.
+        let abbreviated = name[..name.len() - 1].to_owned();
+        let mut all: Vec<String> = prefixed.chain([abbreviated, format!("loose_skip_{name}"), name.clone()]).collect();
         all.extend(all.clone().iter().flat_map(|name| [name.replace('_', "-"), name.to_ascii_uppercase()]));
         all
     }
 
     #[test]
-    fn an_owned_setting_is_refused_in_every_disguise() {
+    fn managed_setting_is_rejected_in_every_spelling() {
         for engine in [EngineKind::Mysql, EngineKind::Mariadb] {
-            let all = family_owned(engine);
+            let all = managed_mysql_family(engine);
             assert!(all.len() > 50, "{all:?}");
-            for name in all.iter().flat_map(|name| disguises(name)) {
-                assert!(owned(engine, &name), "{engine}: {name}");
+            for name in all.iter().flat_map(|name| spellings(name)) {
+                assert!(managed(engine, &name), "{engine}: {name}");
             }
         }
-        assert!(owned(EngineKind::Mysql, "sync_bin") && owned(EngineKind::Mariadb, "relay"), "a short beginning");
-        assert!(owned(EngineKind::Postgres, "Fsync") && owned(EngineKind::Postgres, "wal-level"));
+        assert!(managed(EngineKind::Mysql, "sync_bin") && managed(EngineKind::Mariadb, "relay"), "a short beginning");
+        assert!(managed(EngineKind::Postgres, "Fsync") && managed(EngineKind::Postgres, "wal-level"));
     }
 
     #[test]
-    fn what_clusters_had_before_it_was_owned_is_taken_without_effect() {
+    fn formerly_allowed_settings_are_accepted_and_ignored() {
         for name in ["slave-exec-mode", "replica_skip_errors", "loose_slave_preserve_commit_order"] {
             assert_eq!(check_value(EngineKind::Mysql, name, "all"), Ok(()), "{name}");
-            assert!(is_without_effect(EngineKind::Mysql, name), "{name}");
+            assert!(is_ignored(EngineKind::Mysql, name), "{name}");
         }
         assert_eq!(check_value(EngineKind::Mariadb, "log-error", "/var/log/mysql/error.log"), Ok(()));
         for (name, value) in [("skip-innodb-doublewrite", ""), ("wsrep_on", "ON"), ("innodb_force_recovery", "1")] {
             assert_eq!(check_value(EngineKind::Mariadb, name, value), Ok(()), "{name}");
-            assert!(is_without_effect(EngineKind::Mariadb, name) && owned(EngineKind::Mariadb, name), "{name}");
+            assert!(is_ignored(EngineKind::Mariadb, name) && managed(EngineKind::Mariadb, name), "{name}");
         }
-        assert!(!is_without_effect(EngineKind::Mysql, "innodb_doublewrite"), "refused");
+        assert!(!is_ignored(EngineKind::Mysql, "innodb_doublewrite"), "refused");
         assert_eq!(check_value(EngineKind::Postgres, "log_error_verbosity", "terse"), Ok(()));
         assert_eq!(check(EngineKind::Mysql, "log_error_verbosity"), Ok(()), "another one");
-        assert!(!is_without_effect(EngineKind::Mysql, "sync_binlog") && !is_without_effect(EngineKind::Mariadb, "sql_mode"));
+        assert!(!is_ignored(EngineKind::Mysql, "sync_binlog") && !is_ignored(EngineKind::Mariadb, "sql_mode"));
     }
 
     #[test]
-    fn the_value_that_regent_gives_is_taken_and_no_other() {
+    fn managed_setting_is_accepted_only_with_regents_own_value() {
         let postgres = |value| check_value(EngineKind::Postgres, "password_encryption", value);
         assert!(postgres("scram-sha-256").is_ok() && postgres("md5").is_err());
         let mariadb = |value| check_value(EngineKind::Mariadb, "require-secure-transport", value);
         assert!(mariadb("OFF").is_ok() && mariadb("ON").is_err());
-        let mysql = |value| counts(EngineKind::Mysql, "protocol_compression_algorithms", value);
+        let mysql = |value| is_applied(EngineKind::Mysql, "protocol_compression_algorithms", value);
         assert!(mysql("zstd,uncompressed") && !mysql("zstd"));
     }
 
     #[test]
-    fn sql_that_would_shut_replicas_out_is_taken_and_does_not_count() {
+    fn unsafe_init_sql_is_accepted_but_not_applied() {
         let audit = "INSERT INTO log.logins VALUES (USER())";
         for (engine, name) in [(EngineKind::Mysql, "init-connect"), (EngineKind::Mariadb, "init_slave")] {
-            assert_eq!((check_value(engine, name, audit), counts(engine, name, audit)), (Ok(()), false), "{name}");
-            assert!(matches!(check_run(engine, name, audit), Err(BadServerSetting::Runs(_))), "{name}");
+            assert_eq!((check_value(engine, name, audit), is_applied(engine, name, audit)), (Ok(()), false), "{name}");
+            assert!(matches!(check_init_sql(engine, name, audit), Err(BadServerSetting::Runs(_))), "{name}");
         }
         assert!(matches!(check_value(EngineKind::Mariadb, "init_connect", audit), Err(BadServerSetting::Owned(_))));
-        assert!(counts(EngineKind::Mysql, "init_connect", "SET NAMES utf8mb4"));
-        assert!(!counts(EngineKind::Mysql, "log_error", "/var/log/mysql/error.log"));
+        assert!(is_applied(EngineKind::Mysql, "init_connect", "SET NAMES utf8mb4"));
+        assert!(!is_applied(EngineKind::Mysql, "log_error", "/var/log/mysql/error.log"));
     }
 
     #[test]
-    fn what_is_no_name_is_refused_as_such() {
+    fn malformed_name_is_rejected() {
         for engine in [EngineKind::Mysql, EngineKind::Mariadb, EngineKind::Postgres] {
             for name in ["a b", "", "--port", "work_mem=8MB -c fsync"] {
                 assert!(matches!(check(engine, name), Err(BadServerSetting::NoName(_))), "{engine}: {name}");
@@ -286,9 +276,9 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_of_the_users_is_taken() {
-        let family = ["max_connections", "innodb_io_capacity", "sql_mode", "lower-case-table-names", "character_set_server"];
-        for name in family {
+    fn unmanaged_setting_is_accepted() {
+        let names = ["max_connections", "innodb_io_capacity", "sql_mode", "lower-case-table-names", "character_set_server"];
+        for name in names {
             assert_eq!((check(EngineKind::Mysql, name), check(EngineKind::Mariadb, name)), (Ok(()), Ok(())), "{name}");
         }
         assert_eq!(check(EngineKind::Mysql, "skip_name_resolve"), Ok(()));

@@ -2,23 +2,23 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What a member tells of its server's TLS, over the connections between agents. An older agent tells nothing of it.
+/// A server's TLS configuration, as its agent reports it to the other agents. Older agents do not report it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServerTls {
-    /// Whether the server was asked yet. Until then the rest says nothing, and what was told before counts.
+    /// Whether the server has been probed. Until then, the other fields are meaningless and the previous report applies.
     pub known: bool,
-    /// Whether it speaks TLS.
+    /// Whether TLS is enabled.
     pub speaks: bool,
-    /// Certificates by which its own is verified, PEM: more than one where it is about to change. Empty: nothing verifies it.
+    /// The trust anchors for its certificate, as PEM. There are several before a rotation, and none if it cannot be verified.
     pub anchors: String,
-    /// Its certificate itself, PEM, where no receiver could verify it: the agents know the server by that one alone (MySQL, MariaDB).
+    /// The certificate that agents pin if no replica could verify it, as PEM (MySQL, MariaDB).
     pub pin: String,
     /// Whether its certificate names the address by which members reach it.
     pub named: bool,
-    /// Whether it also names the numbers of that address, by which members reach it while no name server answers (MariaDB).
+    /// Whether it also names the IP address, which members use while DNS is down (MariaDB).
     pub numbered: bool,
-    /// Whether the proof of a password can be bound to its certificate (PostgreSQL).
+    /// Whether its certificate supports SCRAM channel binding (PostgreSQL).
     pub binds: bool,
     /// The cluster's database CA, PEM, if clients can verify this server with it.
     #[serde(skip_serializing_if = "String::is_empty")]

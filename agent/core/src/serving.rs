@@ -46,7 +46,7 @@ pub enum WriteObstacle {
 type Verdict = Result<(), (Reason, String)>;
 
 impl Serving {
-    /// Judges one agent's view, which may come from an older release.
+    /// Evaluates one agent's view, which may come from an older release.
     #[must_use]
     pub fn of(view: &ClusterView) -> Self {
         let (reason, message) = match check_cluster(view) {
@@ -84,7 +84,7 @@ fn check_cluster(view: &ClusterView) -> Verdict {
 }
 
 fn check_primary(primary: &MemberView) -> Verdict {
-    let fail = |reason, what: &str| Err((reason, format!("the primary {} {what}", primary.name)));
+    let fail = |reason, problem: &str| Err((reason, format!("the primary {} {problem}", primary.name)));
     let never_reported = primary.server == ServerStatus::Unknown && primary.age_ms.is_none();
     if never_reported || Reason::MemberUnreachable.is_in(&primary.why_not) {
         return fail(Reason::MemberUnreachable, "does not report its status");
@@ -101,13 +101,13 @@ fn check_primary(primary: &MemberView) -> Verdict {
 }
 
 fn failing_probe(primary: &MemberView) -> Option<Reason> {
-    let why = &primary.why_not;
-    // An older agent reports a failed test write only in words.
+    let problem = &primary.why_not;
+    // An older agent reports a failed test write only in its message.
     let write_fails = primary.write_obstacle == Some(WriteObstacle::WriteProbe)
-        || why.contains("write probe: ")
-        || Reason::ServerLocked.is_in(why);
+        || problem.contains("write probe: ")
+        || Reason::ServerLocked.is_in(problem);
     let causes = [Reason::DiskFull, Reason::DiskFailed, Reason::ServerLocked, Reason::XidWraparound];
-    let cause = causes.into_iter().find(|reason| reason.is_in(why)).unwrap_or(Reason::ProbeFailing);
+    let cause = causes.into_iter().find(|reason| reason.is_in(problem)).unwrap_or(Reason::ProbeFailing);
     (write_fails || primary.server == ServerStatus::Unhealthy).then_some(cause)
 }
 

@@ -7,17 +7,18 @@ mod timings;
 
 use serde::{Deserialize, Serialize};
 
-pub use initial::FirstSettings;
+pub use crate::compat::names::settings::*;
+pub use initial::InitialSettings;
 pub use timings::{DEFAULT_STALL_TOLERANCE_MS, DERIVED_TIMINGS, SUSPENSION_LIMIT};
 
-/// A replica that keeps up has so much to apply at times, ms.
-const BACKLOG_LEAST: u64 = 200;
+/// Even a replica that keeps up sometimes has this much backlog.
+const MIN_BACKLOG_MS: u64 = 200;
 
 /// `max_backlog_ms` of a new MySQL or MariaDB cluster.
 pub const DEFAULT_BACKLOG_MS: u64 = 300;
 
-/// Why PostgreSQL has no `max_backlog_ms`.
-pub const NO_BRAKE: &str = "max_backlog_ms is for MySQL and MariaDB: remove it";
+/// The error for `max_backlog_ms` on PostgreSQL.
+pub const THROTTLE_UNSUPPORTED: &str = "max_backlog_ms is for MySQL and MariaDB: remove it";
 
 /// Settings that all members share. All times in milliseconds on the wire, so that a file stays readable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +66,7 @@ pub struct Settings {
     pub sync: Sync,
 }
 
-/// Settings as a person writes them: what is left out follows from the stall tolerance, or from the lease.
+/// The settings as the user wrote them. Omitted timings are derived from the stall tolerance or the lease.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Written {
@@ -97,7 +98,7 @@ pub enum Durability {
     Async,
 }
 
-/// What a replica's acknowledgement says.
+/// What a replica's acknowledgement guarantees.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Acknowledge {
@@ -141,40 +142,20 @@ pub struct Sync {
     pub evict_after_ms: u64,
 }
 
-/// A setting that cannot be safe.
+/// Why settings are rejected as unsafe. All values are in milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UnsafeSettings {
-    /// The primary could still write when its lease is over.
+    /// The primary could still write after its lease has expired.
     #[error(
         "renew interval {renew} + rpc_timeout {rpc} + stop_budget {stop} must be less than lease {lease} (milliseconds): raise lease_ms or lower the others"
     )]
-    StopOutsideLease {
-        /// Renew interval, ms.
-        renew: u64,
-        /// RPC time-out, ms.
-        rpc: u64,
-        /// Stop budget, ms.
-        stop: u64,
-        /// Lease, ms.
-        lease: u64,
-    },
+    StopOutsideLease { renew: u64, rpc: u64, stop: u64, lease: u64 },
     /// The death of the coordinator would stop a healthy primary.
     #[error(
         "2 x election maximum {election} + renew interval {renew} + rpc_timeout {rpc} + stop_budget {stop} must be less than \
          lease {lease} (milliseconds): otherwise losing the Raft leader would stop a healthy primary"
     )]
-    ElectionOutsideLease {
-        /// Longest election time-out, ms.
-        election: u64,
-        /// Renew interval, ms.
-        renew: u64,
-        /// RPC time-out, ms.
-        rpc: u64,
-        /// Stop budget, ms.
-        stop: u64,
-        /// Lease, ms.
-        lease: u64,
-    },
+    ElectionOutsideLease { election: u64, renew: u64, rpc: u64, stop: u64, lease: u64 },
     /// The same, while agents run Raft with the timings of a longer lease.
     #[error(
         "an agent runs Raft with an election maximum of {election} until it restarts: 2 x {election} + renew interval {renew} \
@@ -183,69 +164,49 @@ pub enum UnsafeSettings {
          by one, then set it again"
     )]
     ElectionStillLonger {
-        /// Longest election time-out that runs, ms.
+        /// The longest election timeout of any running agent.
         election: u64,
-        /// Renew interval, ms.
         renew: u64,
-        /// RPC time-out, ms.
         rpc: u64,
-        /// Stop budget, ms.
         stop: u64,
-        /// Lease, ms.
         lease: u64,
     },
-    /// No time to fence softly.
+    /// There is no time to block writes before the kill.
     #[error("kill_budget {kill} must be less than stop_budget {stop} (milliseconds)")]
-    KillOutsideStop {
-        /// Kill budget, ms.
-        kill: u64,
-        /// Stop budget, ms.
-        stop: u64,
-    },
+    KillOutsideStop { kill: u64, stop: u64 },
     /// The stall tolerance is neither off nor usable.
-    #[error("stall_tolerance_ms = {value} is out of range: use {least} to {most}, or 0 for timings that follow lease_ms")]
-    ToleranceOutOfRange {
-        /// Its value, ms.
-        value: u64,
-        /// The least value, ms.
-        least: u64,
-        /// The greatest value, ms.
-        most: u64,
-    },
-    /// Below what a machine can keep.
+    #[error("stall_tolerance_ms = {value} is out of range: use {min} to {max}, or 0 for timings that follow lease_ms")]
+    ToleranceOutOfRange { value: u64, min: u64, max: u64 },
+    /// The value is too short for a host to meet.
     #[error("{name} = {value} ms is too short: at least {least} ms")]
     TooShort {
-        /// The setting.
         name: &'static str,
-        /// Its value, ms.
         value: u64,
-        /// The least value, ms.
+        /// The minimum.
         least: u64,
     },
 }
 
-// === impl Settings ===
-
 impl From<Written> for Settings {
-    fn from(written: Written) -> Self {
-        let derived = match written.stall_tolerance_ms {
-            None | Some(0) => written.lease_ms.map_or_else(Self::default, Self::with_lease),
-            Some(ms) => Self { durability: written.durability, ..Self::default() }.with_stall_tolerance(ms),
+    fn from(raw: Written) -> Self {
+        let derived = match raw.stall_tolerance_ms {
+            None | Some(0) => raw.lease_ms.map_or_else(Self::default, Self::with_lease),
+            Some(ms) => Self { durability: raw.durability, ..Self::default() }.with_stall_tolerance(ms),
         };
         Self {
-            durability: written.durability,
-            required_acks: written.required_acks,
-            acknowledge: written.acknowledge.unwrap_or_default(),
-            change_data_capture: written.change_data_capture.unwrap_or_default(),
-            max_backlog_ms: written.max_backlog_ms.unwrap_or_default(),
+            durability: raw.durability,
+            required_acks: raw.required_acks,
+            acknowledge: raw.acknowledge.unwrap_or_default(),
+            change_data_capture: raw.change_data_capture.unwrap_or_default(),
+            max_backlog_ms: raw.max_backlog_ms.unwrap_or_default(),
             stall_tolerance_ms: derived.stall_tolerance_ms,
-            lease_ms: written.lease_ms.unwrap_or(derived.lease_ms),
-            rpc_timeout_ms: written.rpc_timeout_ms.unwrap_or(derived.rpc_timeout_ms),
-            stop_budget_ms: written.stop_budget_ms.unwrap_or(derived.stop_budget_ms),
-            kill_budget_ms: written.kill_budget_ms.unwrap_or(derived.kill_budget_ms),
-            health_budget_ms: written.health_budget_ms.unwrap_or(derived.health_budget_ms),
-            failover: written.failover,
-            sync: written.sync,
+            lease_ms: raw.lease_ms.unwrap_or(derived.lease_ms),
+            rpc_timeout_ms: raw.rpc_timeout_ms.unwrap_or(derived.rpc_timeout_ms),
+            stop_budget_ms: raw.stop_budget_ms.unwrap_or(derived.stop_budget_ms),
+            kill_budget_ms: raw.kill_budget_ms.unwrap_or(derived.kill_budget_ms),
+            health_budget_ms: raw.health_budget_ms.unwrap_or(derived.health_budget_ms),
+            failover: raw.failover,
+            sync: raw.sync,
         }
     }
 }
@@ -260,11 +221,11 @@ impl Settings {
     /// Whether every agent can read these: older ones do not know `acknowledge: memory`, `change_data_capture`, `max_backlog_ms` and
     /// `stall_tolerance_ms`.
     #[must_use]
-    pub fn are_plain(&self) -> bool {
+    pub fn are_backward_compatible(&self) -> bool {
         self.acknowledge == Acknowledge::Disk && !self.change_data_capture && self.max_backlog_ms == 0 && !self.tolerates_stalls()
     }
 
-    /// The default profile at another lease, milliseconds.
+    /// The default settings, scaled to another lease.
     #[must_use]
     pub fn with_lease(lease_ms: u64) -> Self {
         Self {
@@ -290,10 +251,7 @@ impl Settings {
         Self::with_lease(1000)
     }
 
-    /// Refuses what cannot be safe.
-    ///
-    /// # Errors
-    /// The inequality that fails, with its numbers.
+    /// Rejects unsafe settings with the inequality that they violate.
     pub fn check(&self) -> Result<(), UnsafeSettings> {
         self.check_tolerance()?;
         let renew = self.renew_interval_ms();
@@ -312,8 +270,8 @@ impl Settings {
                 return Err(UnsafeSettings::TooShort { name, value, least });
             }
         }
-        if (1..BACKLOG_LEAST).contains(&self.max_backlog_ms) {
-            return Err(UnsafeSettings::TooShort { name: "max_backlog_ms", value: self.max_backlog_ms, least: BACKLOG_LEAST });
+        if (1..MIN_BACKLOG_MS).contains(&self.max_backlog_ms) {
+            return Err(UnsafeSettings::TooShort { name: "max_backlog_ms", value: self.max_backlog_ms, least: MIN_BACKLOG_MS });
         }
         if self.kill_budget_ms >= stop {
             return Err(UnsafeSettings::KillOutsideStop { kill: self.kill_budget_ms, stop });
@@ -322,26 +280,23 @@ impl Settings {
             return Err(UnsafeSettings::StopOutsideLease { renew, rpc, stop, lease });
         }
         let election = self.election_max_ms();
-        if !self.outlasts(election) {
+        if !self.survives_election(election) {
             return Err(UnsafeSettings::ElectionOutsideLease { election, renew, rpc, stop, lease });
         }
         Ok(())
     }
 
     /// Whether a healthy primary keeps its lease through the worst election, two time-outs of `election` ms.
-    fn outlasts(&self, election: u64) -> bool {
+    fn survives_election(&self, election: u64) -> bool {
         let budgets = [election, election, self.renew_interval_ms(), self.rpc_timeout_ms, self.stop_budget_ms];
         budgets.into_iter().fold(0, u64::saturating_add) < self.lease_ms
     }
 
-    /// Refuses what is unsafe for now: agents before 0.2 take Raft's timings from their own settings, at their start. `election` is the
-    /// longest election time-out that any of them runs with, ms.
-    ///
-    /// # Errors
-    /// The inequality that fails, with its numbers and the remedy.
+    /// Rejects settings that are unsafe until agents restart. Agents before 0.2 read their Raft timings from their configuration
+    /// at startup. `election` is the longest election timeout among them, in ms.
     pub fn check_running(&self, election: u64) -> Result<(), UnsafeSettings> {
         let (renew, rpc, stop, lease) = (self.renew_interval_ms(), self.rpc_timeout_ms, self.stop_budget_ms, self.lease_ms);
-        if !self.outlasts(election) {
+        if !self.survives_election(election) {
             return Err(UnsafeSettings::ElectionStillLonger { election, renew, rpc, stop, lease });
         }
         Ok(())
@@ -349,7 +304,7 @@ impl Settings {
 }
 
 impl Acknowledge {
-    /// For serde: as older agents do it.
+    /// For serde, which omits the value that older agents assume.
     #[allow(clippy::trivially_copy_pass_by_ref)]
     fn is_disk(&self) -> bool {
         *self == Self::Disk
@@ -385,7 +340,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_budget_beyond_all_bounds_is_too_long() {
+    fn huge_timeout_is_rejected_without_overflow() {
         let settings = Settings { rpc_timeout_ms: u64::MAX, ..Settings::default() };
         assert!(matches!(settings.check(), Err(UnsafeSettings::StopOutsideLease { .. })));
     }
@@ -412,24 +367,24 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_follows_from_the_lease() {
+    fn omitted_timings_are_derived_from_the_lease() {
         let settings: Settings = serde_json::from_str(r#"{"lease_ms": 1000}"#).expect("settings");
         assert_eq!(settings, Settings::fast());
         assert!(serde_json::from_str::<Settings>(r#"{"leese_ms": 1000}"#).is_err());
     }
 
     #[test]
-    fn older_agents_can_read_all_that_they_know() {
+    fn newer_settings_are_omitted_by_default_for_older_agents() {
         let text = serde_json::to_string(&Settings::default()).expect("settings");
         assert!(!text.contains("acknowledge") && !text.contains("backlog") && !text.contains("stall"), "{text}");
-        assert!(!Settings { max_backlog_ms: 500, ..Settings::default() }.are_plain());
+        assert!(!Settings { max_backlog_ms: 500, ..Settings::default() }.are_backward_compatible());
         let chosen = Settings { acknowledge: Acknowledge::Memory, max_backlog_ms: 500, ..Settings::default() };
         let text = serde_json::to_string(&chosen).expect("settings");
         assert_eq!(serde_json::from_str::<Settings>(&text).expect("settings"), chosen);
     }
 
     #[test]
-    fn a_stop_outside_the_lease_is_refused_with_its_numbers() {
+    fn stop_budget_exceeding_the_lease_is_rejected_with_its_values() {
         let settings = Settings { stop_budget_ms: 2500, ..Settings::default() };
         let error = settings.check().expect_err("unsafe");
         assert!(error.to_string().contains("stop_budget 2500"), "{error}");

@@ -10,16 +10,16 @@ use crate::view::MemberView;
 use crate::{ClusterState, MemberId};
 
 /// How long a member whose exit ends the quorum waits for the primary to get its own signal.
-const LAST_VOTER_WAITS: Duration = Duration::from_secs(5);
+const LAST_VOTER_WAIT: Duration = Duration::from_secs(5);
 /// The same for the last replica. The cluster can continue without it, so this is probably an ordinary restart.
-const LAST_REPLICA_WAITS: Duration = Duration::from_secs(2);
+const LAST_REPLICA_WAIT: Duration = Duration::from_secs(2);
 
 /// Why `regentctl stop` is refused. `members` is the Raft leader's view.
 #[must_use]
 pub fn stop_refusal(state: &ClusterState, members: &[MemberView]) -> Option<String> {
     let older = members.iter().filter(|member| member.age_ms.is_some() && !member.supports_stop);
     let older: Vec<&str> = older.map(|member| member.name.as_str()).collect();
-    if state.primary.is_none() || state.stands_by() {
+    if state.primary.is_none() || state.is_standby() {
         Some("this cluster has no primary of its own: stop Regent's services on each member instead".to_owned())
     } else if !older.is_empty() {
         Some(format!("older agents cannot stop a cluster: upgrade those of {} first", older.join(", ")))
@@ -38,13 +38,13 @@ pub fn can_switch_over(state: &ClusterState, primary: MemberId, peers: &[MemberV
 
 /// Whether a replica or witness that was told to shut down `waited` ago lets the primary go first.
 #[must_use]
-pub fn waits_for_primary(state: &ClusterState, own: Role, peers: &[MemberView], waited: Duration) -> bool {
+pub fn waits_for_primary(state: &ClusterState, own_role: Role, peers: &[MemberView], waited: Duration) -> bool {
     let Some(primary) = peers.iter().find(|peer| matches!(peer.role, Role::Primary | Role::Promoting)) else { return false };
     let has_other_replica = peers.iter().any(|peer| peer.role == Role::Replica && !peer.leaving);
     if keeps_quorum(state, primary.id, peers) {
-        own == Role::Replica && !has_other_replica && (primary.leaving || waited < LAST_REPLICA_WAITS)
+        own_role == Role::Replica && !has_other_replica && (primary.leaving || waited < LAST_REPLICA_WAIT)
     } else {
-        primary.leaving || waited < LAST_VOTER_WAITS
+        primary.leaving || waited < LAST_VOTER_WAIT
     }
 }
 

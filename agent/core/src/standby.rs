@@ -10,29 +10,30 @@ mod upstream;
 pub use split_brain::{OtherSite, Verdict, clock_offset_ms};
 pub use upstream::choose_upstream;
 
+pub use crate::compat::names::standby::*;
 use crate::state::{Command, HandedOver, Phase};
 use crate::view::{ClusterView, MemberView};
 use crate::{ClusterState, Epoch, MemberId};
 
 /// The member that takes the writes of a site.
 #[must_use]
-pub fn serving(view: &ClusterView) -> Option<&MemberView> {
-    let primary = view.primary.filter(|primary| !primary.is_outside() && view.phase == Some(Phase::Serving))?;
+pub fn serving_primary(view: &ClusterView) -> Option<&MemberView> {
+    let primary = view.primary.filter(|primary| !primary.is_source() && view.phase == Some(Phase::Serving))?;
     view.members.iter().find(|member| member.id == primary && !member.database_address.is_empty())
 }
 
-/// The epoch in which the other site has stopped its writes for the cluster `heir`.
+/// The epoch in which the other site has stopped its writes for the cluster `successor`.
 #[must_use]
-pub fn stopped_for(view: &ClusterView, heir: &str) -> Option<Epoch> {
-    let ours = view.handed_over.as_ref().is_some_and(|to| to.heir == heir);
-    (ours && view.primary.is_some_and(MemberId::is_outside)).then_some(view.epoch)
+pub fn stopped_for(view: &ClusterView, successor: &str) -> Option<Epoch> {
+    let is_match = view.handed_over.as_ref().is_some_and(|to| to.heir == successor);
+    (is_match && view.primary.is_some_and(MemberId::is_source)).then_some(view.epoch)
 }
 
-/// The other site's final position, once it has ended the epoch `ends` for `heir`. An earlier stop does not count: a request to undo
-/// it may still be on its way.
+/// The other site's final position, once it has ended `epoch` for `successor`. An earlier stop does not count, because a request
+/// to undo it may still be in flight.
 #[must_use]
-pub fn final_position<'a>(view: &'a ClusterView, heir: &str, ends: Epoch) -> Option<&'a HandedOver> {
-    view.handed_over.as_ref().filter(|to| to.heir == heir && view.epoch > ends)
+pub fn final_position<'a>(view: &'a ClusterView, successor: &str, epoch: Epoch) -> Option<&'a HandedOver> {
+    view.handed_over.as_ref().filter(|to| to.heir == successor && view.epoch > epoch)
 }
 
 /// Set from this site's hand-over until it has seen the other site serve. Meanwhile it must neither fence nor reopen that site.
@@ -41,22 +42,22 @@ pub fn unconfirmed_hand_over(state: &ClusterState) -> Option<&HandedOver> {
     state.primary.as_ref()?.handed_over.as_ref()
 }
 
-/// The command for a request to stop all writes for `heir`. A repeated request starts a new epoch, which voids every pending
-/// [`take_back`]. `None`: this site has no writes to hand over.
+/// The command for a request to stop all writes for `successor`. A repeated request starts a new epoch, which voids every pending
+/// [`undo_hand_over`]. `None`: this site has no writes to hand over.
 #[must_use]
-pub fn hand_over(state: &ClusterState, heir: String, at_ms: u64) -> Option<Command> {
+pub fn hand_over(state: &ClusterState, successor: String, at_ms: u64) -> Option<Command> {
     let epoch = state.epoch;
-    if !state.stands_by() {
-        return Some(Command::RequestHandOver { epoch, heir });
+    if !state.is_standby() {
+        return Some(Command::RequestHandOver { epoch, heir: successor });
     }
-    let to = unconfirmed_hand_over(state).filter(|to| to.heir == heir)?.clone();
+    let to = unconfirmed_hand_over(state).filter(|to| to.heir == successor)?.clone();
     Some(Command::HandOver { epoch, to, at_ms, phases_ms: Default::default() })
 }
 
 /// The command for a request to undo the hand-over of `epoch`. `None`: there is none to undo.
 #[must_use]
-pub fn take_back(state: &ClusterState, epoch: Epoch) -> Option<Command> {
+pub fn undo_hand_over(state: &ClusterState, epoch: Epoch) -> Option<Command> {
     let to = unconfirmed_hand_over(state)?;
     let reason = format!("the cutover to cluster {} was rolled back", to.heir);
-    Some(Command::Vacate { member: MemberId::OUTSIDE, epoch, reason, position: Some(to.held.clone()) })
+    Some(Command::Vacate { member: MemberId::SOURCE, epoch, reason, position: Some(to.held.clone()) })
 }

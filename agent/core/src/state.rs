@@ -3,123 +3,121 @@
 //! No decision here uses wall-clock time: `at_ms` in the history is informational.
 
 mod apply;
-mod beginnings;
+mod branch_points;
 mod command;
 mod history;
 mod members;
-mod outside;
 mod restoring;
+mod standby;
 mod stop;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-pub use beginnings::Beginnings;
-pub use command::{Applied, Appointment, Command, Rejection, SyncChange};
-pub use members::LEFT_OUT;
-pub use outside::{HandedOver, taken_over};
-pub use restoring::{Before, Restoring};
+pub use branch_points::BranchPoints;
+pub use command::{Applied, Command, PromotionDecision, Rejection, SyncChange};
+pub use members::QUORUM_LOSS_GAP;
+pub use restoring::{PreRestoreData, Restoring};
 use serde::{Deserialize, Serialize};
+pub use standby::{HandedOver, last_cutover};
 
 use crate::Reason;
+pub use crate::compat::names::state::*;
 use crate::ids::{EngineKind, Epoch, MemberId};
 use crate::position::Position;
 use crate::settings::{Durability, Settings};
 
-/// How many failovers and switchovers are remembered.
+/// Maximum number of failovers and switchovers in the history.
 pub const HISTORY_MAX: usize = 200;
-/// A primary is new for so many health budgets.
-const NEW: u32 = 10;
+/// A primary counts as newly promoted for this many health budgets.
+const NEW_PRIMARY_BUDGETS: u32 = 10;
 
 /// The replicated state of one cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ClusterState {
     /// `None` until the one `Create` command was applied.
-    pub created: Option<Created>,
-    /// What all members share.
+    pub created: Option<ClusterIdentity>,
+    /// The cluster-wide settings.
     pub settings: Settings,
     /// All members, witnesses included.
     pub members: BTreeMap<MemberId, MemberInfo>,
-    /// The highest id that any member ever had: no id is given twice.
+    /// The highest id ever assigned. Ids are never reused.
     #[serde(default)]
     pub highest_id: MemberId,
-    /// The Raft directory (its random number) to which a member's id is bound, for good: an emptied directory never votes
-    /// under the id of the lost one. Missing while the member has not been taken in.
+    /// The random id of the Raft directory that each member is permanently bound to, so that an emptied directory never votes
+    /// under the old member id. Absent until the member is admitted.
     #[serde(default)]
     pub directories: BTreeMap<MemberId, u64>,
-    /// Members that leave: they are given nothing new, and are removed once nothing depends on them.
+    /// Members being removed. They get no new role, and are removed once nothing depends on them.
     #[serde(default)]
     pub retiring: BTreeSet<MemberId>,
     /// The newest epoch; equal to `primary.epoch` where there is a primary.
     pub epoch: Epoch,
-    /// Who may have a writable server, if anybody was ever appointed.
+    /// The member whose server may be writable. `None` before the first promotion.
     pub primary: Option<Primary>,
-    /// Everybody who was ever appointed: a receiver somewhere may still point at its server.
+    /// All members that were ever promoted. A replica's receiver may still point at any of them.
     #[serde(default)]
     pub ever_primary: BTreeSet<MemberId>,
     /// Identity of the database (PostgreSQL's system identifier), once known; a member with another one is refused.
     pub system_id: String,
-    /// Those that it had in other major versions, each with the last life that had it.
+    /// The system identifiers from other major versions, keyed by the last data incarnation that used each.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub systems: BTreeMap<u64, String>,
-    /// Whose acknowledgements count.
     pub sync: SyncSet,
     /// No automatic failover while set.
     pub paused: bool,
     /// All servers shut down and stay down while set.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,
-    /// A switchover that was asked for and has not ended.
+    /// The pending switchover.
     pub switchover: Option<Switchover>,
-    /// How many were ever asked for.
+    /// The total number of switchover requests.
     #[serde(default)]
     pub switchovers: u64,
-    /// PostgreSQL: a timeline's number less its epoch. Each epoch has one of its own, so servers that were promoted apart never make
-    /// two of one number, which nobody could tell apart.
+    /// PostgreSQL: the timeline ID minus the epoch. Each epoch gets its own timeline, so that servers promoted independently
+    /// never create two timelines with the same ID.
     #[serde(default)]
     pub timeline_base: Option<i64>,
-    /// MariaDB: see [`Beginnings`].
+    /// MariaDB: the starting position of each new primary.
     #[serde(default)]
-    pub beginnings: Beginnings,
-    /// Whose data count: the number is a new one each time a backup has taken their place. Whoever holds others is copied anew.
-    #[serde(default, skip_serializing_if = "is_first")]
+    pub beginnings: BranchPoints,
+    /// The current data incarnation. It changes with each in-place restore. Members with another one are recloned.
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub life: u64,
-    /// How often an exchange was agreed on: the highest such number that was ever given.
-    #[serde(default, skip_serializing_if = "is_first")]
+    /// The number of data swaps ever committed, which is the highest incarnation ever assigned.
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub lives: u64,
     /// The value of `lives` at the last completed rollback.
-    #[serde(default, skip_serializing_if = "is_first")]
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub rolled_back: u64,
-    /// A restore in place that was agreed on, and has not ended.
+    /// The in-place restore in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restoring: Option<Restoring>,
-    /// In this epoch both clusters knew which of them serves: who was given up for lost before is not closed again.
+    /// The last epoch in which both sites confirmed which of them serves. A site declared lost before it is not fenced again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settled: Option<Epoch>,
-    /// The data that the last one has replaced.
+    /// The pre-restore data retained by the last restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub before: Option<Before>,
-    /// Appointments, and switchovers that were given up; oldest first, at most [`HISTORY_MAX`].
+    pub before: Option<PreRestoreData>,
+    /// Promotions and abandoned switchovers, oldest first, at most [`HISTORY_MAX`].
     pub history: VecDeque<HistoryEntry>,
 }
 
-/// What never changes in the life of a cluster.
+/// The identity of a cluster, set at bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Created {
-    /// The name in the settings file.
+pub struct ClusterIdentity {
+    /// The name in the configuration file.
     pub name: String,
-    /// Random identity, drawn when the cluster was created.
+    /// Randomly generated at bootstrap.
     pub cluster_id: String,
-    /// Raised only by a forced new cluster; the fencing token is (generation, epoch).
+    /// Increases only on recovery from quorum loss. The fencing token is (generation, epoch).
     pub generation: u64,
-    /// The kind of its servers.
     pub engine: EngineKind,
 }
 
-/// One member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberInfo {
-    /// Name for people and certificates.
+    /// The display name, also used in certificates.
     pub name: String,
     /// Votes only, has no database.
     #[serde(default)]
@@ -130,16 +128,14 @@ pub struct MemberInfo {
     pub api_address: String,
     /// `host:port` where replicas and routers reach the database server.
     pub database_address: String,
-    /// What it may and may not become.
     #[serde(default)]
     pub tags: Tags,
 }
 
-/// Tags of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Tags {
-    /// Never appointed.
+    /// Never promoted.
     pub nofailover: bool,
     /// Never in the sync set.
     pub nosync: bool,
@@ -147,47 +143,43 @@ pub struct Tags {
     pub priority: i32,
 }
 
-/// The appointed member.
+/// The member selected as primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Primary {
-    /// Whom.
     pub member: MemberId,
-    /// In which epoch.
     pub epoch: Epoch,
-    /// How far it has come.
     pub phase: Phase,
-    /// What its transactions carry: server UUID (MySQL), server id (MariaDB), empty (PostgreSQL).
+    /// The origin in its GTIDs: server UUID (MySQL), server id (MariaDB), empty (PostgreSQL).
     pub origin: String,
-    /// Nobody else answered the freeze: the member may degrade at once.
+    /// No other member replied to the freeze, so the primary may enter the degraded state at once.
     pub alone: bool,
-    /// The longest lease that was in the settings at any time in this epoch, ms: what a new leader waits out.
+    /// The longest lease configured at any time in this epoch. A new Raft leader waits for it to expire.
     pub longest_lease_ms: u64,
-    /// What it held when it was appointed: what its predecessor held beyond that is lost. Unknown where an older agent appointed it.
+    /// Its position at promotion. Anything the former primary had beyond it is lost. `None` if an older agent promoted it.
     #[serde(default)]
     pub began_at: Option<Position>,
-    /// Set while another cluster has the writes that this one gave it.
+    /// Set while write authority is handed over to another cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handed_over: Option<HandedOver>,
 }
 
-/// How far an appointment has come.
+/// The progress of a promotion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
-    /// Committed; the member may not have promoted yet.
+    /// The selection is committed, but the server may not be promoted yet.
     Appointed,
     /// The member reported itself writable.
     Serving,
-    /// Its supervisor confirmed the server stopped or fenced. Final: nobody becomes writable in this epoch again.
+    /// The supervisor confirmed that the server is stopped or fenced. No server becomes writable in this epoch again.
     Vacated {
-        /// Why, for people.
         reason: String,
-        /// The final position where it is known.
+        /// The final position, if known.
         position: Option<Position>,
     },
 }
 
-/// Whose acknowledgements a commit waits for, and what a candidate must hold.
+/// The replicas whose acknowledgements count for a commit, and the position that a candidate must have.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncSet {
     /// +1 at each `SetSync` and `Appoint`.
@@ -198,9 +190,10 @@ pub struct SyncSet {
     pub required_acks: u32,
     /// Whether commits wait at all.
     pub mode: SyncMode,
-    /// Nobody who lacks this is appointed.
+    /// The minimum promotion position.
     pub floor: Option<Position>,
-    /// Losses of memory that the floor makes good ([`crate::message::Memory::Lost`]): it was read after they were told.
+    /// The replica reboots ([`crate::message::AckedWrites::Lost`]) that `floor` covers, because it was read after they were
+    /// reported.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub recalled: BTreeMap<MemberId, u64>,
 }
@@ -209,131 +202,120 @@ pub struct SyncSet {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SyncMode {
-    /// They do.
+    /// Commits wait for replicas.
     #[default]
     Sync,
-    /// They may have been released: only the member that serves may be appointed.
+    /// Commits may have returned without acknowledgement. Only the current primary may be promoted again.
     Degraded,
-    /// They never do.
+    /// Commits never wait.
     Async,
-    /// No member has a writable server: one outside takes the writes, and until it has stopped nobody is appointed.
+    /// Standby cluster: an external primary takes the writes. No member is promoted until it has stopped.
     Outside,
 }
 
-/// A switchover that was asked for.
+/// A requested switchover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Switchover {
     /// Unique among the requests of this cluster.
     pub id: u64,
-    /// In which epoch it was asked for; void in any other.
+    /// The request is valid only in this epoch.
     pub epoch: Epoch,
-    /// To whom; the best candidate where nobody is named.
+    /// The target. `None` selects the best candidate.
     pub to: Option<MemberId>,
     /// Accept the loss of acknowledged writes: nothing is required of the candidate.
     #[serde(default)]
     pub allow_data_loss: bool,
-    /// Who asked, for people.
+    /// Free text that identifies the requester.
     pub reason: String,
-    /// The identity of the cluster that is to take the writes; empty where a member is.
+    /// The id of the successor cluster in a site switchover. Empty if the target is a member.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub heir: String,
 }
 
-/// One appointment, or a switchover that was given up before anybody was appointed; for people.
+/// A record for operators of one promotion, or of a switchover that was abandoned before any promotion.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct HistoryEntry {
-    /// The epoch that began; of a switchover that was given up, the epoch that goes on.
+    /// The new epoch. For an abandoned switchover, the epoch that continues.
     pub epoch: Epoch,
-    /// Who was appointed, or stayed primary.
+    /// The member that was promoted, or stayed primary.
     pub member: MemberId,
-    /// Who was primary before.
+    /// The previous primary.
     pub former: Option<MemberId>,
-    /// Why.
-    pub reason: AppointReason,
-    /// Unix time of the proposal in ms; decides nothing here. Of two sites that serve, the one that took over last counts.
+    pub reason: PromotionReason,
+    /// Unix time of the proposal. The state machine ignores it. If two sites both serve, the one promoted last wins.
     pub at_ms: u64,
-    /// How it ended.
     pub outcome: Outcome,
-    /// Milliseconds of each phase, by its name: detect, fence, freeze, choose, promote, publish. Each is counted from the end of
-    /// the one that ended before it.
+    /// The duration of each phase: detect, fence, freeze, choose, promote, publish. Each counts from the end of the previous one.
     pub phases_ms: BTreeMap<String, f64>,
-    /// What was lost, bytes (PostgreSQL) or transactions; 0 in `sync`. An estimate from the former primary's last reports
-    /// and its pace; at least what was really lost once that member has come back ([`Command::CorrectLoss`]).
+    /// Data loss in bytes (PostgreSQL) or transactions, 0 in `sync` mode. Estimated from the former primary's last reports and
+    /// write rate. Once that member returns, it is at least the actual loss ([`Command::CorrectLoss`]).
     pub lost: u64,
-    /// Why, in words: what happened, and what stood against it. Empty where an older agent wrote it.
+    /// Describes the cause and any obstacles. Empty if an older agent wrote the entry.
     #[serde(default)]
     pub why: String,
-    /// How many appointments in a row, this one included, replaced a server that was sick when it had only just taken over. See
-    /// [`ClusterState::health_patience`].
+    /// Consecutive promotions, including this one, that replaced a newly promoted but unhealthy primary. See
+    /// [`ClusterState::health_timeout`].
     #[serde(default)]
     pub in_vain: u32,
 }
 
-/// Why a member was appointed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum AppointReason {
+pub enum PromotionReason {
     /// The first primary of the cluster.
     Bootstrap,
     /// The server process ended.
     Crash,
-    /// The server lives but its health checks failed.
+    /// The server was running but failed its health checks.
     Unhealthy,
-    /// The member was silent.
+    /// The primary's agent was unreachable.
     Silent,
-    /// An appointed member did not serve in time.
+    /// The selected member did not become writable in time.
     NotServing,
-    /// Asked for.
+    /// A requested switchover.
     Switchover,
-    /// Asked for, with loss of data accepted.
+    /// A requested failover that accepts data loss.
     Forced,
     /// The same member again, in a new epoch: restart in place or rollback.
     Restart,
 }
 
-/// How an appointment ended.
+/// The result of a promotion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
-    /// Not known yet.
     Pending,
-    /// The member served.
+    /// The member became writable.
     Served,
-    /// It never served.
+    /// The member never became writable.
     Failed,
-    /// A switchover that changed nothing.
+    /// An abandoned switchover.
     #[serde(rename = "given_up")]
     GivenUp,
 }
 
-/// Where nothing was ever restored in place the state looks as older agents write it.
+/// Omitting zeros keeps the format of older agents until the first in-place restore.
 #[allow(clippy::trivially_copy_pass_by_ref)]
-fn is_first(life: &u64) -> bool {
-    *life == 0
+fn is_zero(value: &u64) -> bool {
+    *value == 0
 }
 
-// === impl HistoryEntry ===
-
 impl HistoryEntry {
-    /// From the last moment known to be writable until the member was writable, ms.
+    /// The write downtime: from when the former primary was last known to be writable until the new one was.
     #[must_use]
     pub fn until_writable_ms(&self) -> f64 {
         self.phases_ms.iter().filter(|(phase, _)| *phase != "publish").map(|(_, ms)| ms).sum()
     }
 }
 
-// === impl MemberInfo ===
-
 impl MemberInfo {
-    /// Whether both have the same name or are reached at the same address: one of them stands for the other.
+    /// Whether both have the same name or peer address, in which case one replaces the other.
     #[must_use]
-    pub fn is_same_place(&self, other: &Self) -> bool {
-        let same = |mine: &str, theirs: &str| !mine.is_empty() && mine == theirs;
+    pub fn is_same_node(&self, other: &Self) -> bool {
+        let same = |left: &str, right: &str| !left.is_empty() && left == right;
         same(&self.name, &other.name) || same(&self.peer_address, &other.peer_address)
     }
 }
-
-// === impl ClusterState ===
 
 impl ClusterState {
     /// The engine, once created.
@@ -347,8 +329,8 @@ impl ClusterState {
         self.members.iter().filter(|(_, info)| !info.witness).map(|(id, info)| (*id, info))
     }
 
-    /// Members that have a database and stay.
-    pub fn staying_databases(&self) -> impl Iterator<Item = (MemberId, &MemberInfo)> {
+    /// Database members that are not retiring.
+    pub fn active_databases(&self) -> impl Iterator<Item = (MemberId, &MemberInfo)> {
         self.databases().filter(|(id, _)| !self.retiring.contains(id))
     }
 
@@ -358,20 +340,20 @@ impl ClusterState {
         self.members.keys().next_back().copied().unwrap_or_default().max(self.highest_id)
     }
 
-    /// Whether `member` was removed, or its id never can be given again.
+    /// Whether `member` was removed, or its id can otherwise never be assigned again.
     #[must_use]
-    pub fn is_spent(&self, member: MemberId) -> bool {
-        self.created.is_some() && !member.is_outside() && member <= self.highest_id() && !self.members.contains_key(&member)
+    pub fn is_removed(&self, member: MemberId) -> bool {
+        self.created.is_some() && !member.is_source() && member <= self.highest_id() && !self.members.contains_key(&member)
     }
 
-    /// How many acknowledgements the settings ask for: `required_acks`, or half the database members that stay, rounded down;
-    /// MariaDB's servers cannot wait for more than one.
+    /// The configured number of acknowledgements: `required_acks`, or else half the active database members, rounded down.
+    /// MariaDB cannot wait for more than one.
     #[must_use]
     pub fn wanted_acks(&self) -> u32 {
         if self.settings.durability == Durability::Async {
             return 0;
         }
-        let databases = u32::try_from(self.staying_databases().count()).unwrap_or(u32::MAX);
+        let databases = u32::try_from(self.active_databases().count()).unwrap_or(u32::MAX);
         let wanted = if self.settings.required_acks == 0 { databases / 2 } else { self.settings.required_acks };
         let limit = if self.engine() == Some(EngineKind::Mariadb) { 1 } else { databases.saturating_sub(1) };
         wanted.min(limit)
@@ -380,26 +362,25 @@ impl ClusterState {
     /// Whether the tags and the sync set allow `member` to succeed the primary.
     #[must_use]
     pub fn is_candidate(&self, member: MemberId) -> bool {
-        let counts =
+        let eligible =
             self.sync.mode == SyncMode::Async || (self.sync.mode == SyncMode::Sync && self.sync.members.contains(&member));
         let is_primary = self.primary.as_ref().is_some_and(|primary| primary.member == member);
-        let allowed = self.staying_databases().any(|(id, info)| id == member && !info.tags.nofailover);
-        counts && allowed && !is_primary
+        let allowed = self.active_databases().any(|(id, info)| id == member && !info.tags.nofailover);
+        eligible && allowed && !is_primary
     }
 
-    /// How long a primary's health probes may fail in a row before its server is ended, `age` after it was appointed: the health
-    /// budget, but where another change would only give a machine that has too much to do even more.
-    /// * Nobody could take over, so that nothing but a restart would follow: four times as long, and twice that after each restart that
-    ///   did not help, up to sixteen times.
-    /// * The last one to take over was sick soon as well ([`HistoryEntry::in_vain`]): the same, while this one is new.
+    /// How long health probes may keep failing before the primary is killed, `age` after its promotion. This is the health
+    /// budget, except where another failover would only add load to an overloaded machine:
+    /// * If only a restart is possible: 4 times the budget, doubled after each restart that did not help, up to 16 times.
+    /// * If the previous primary also failed early ([`HistoryEntry::in_vain`]): the same, while this primary is new.
     #[must_use]
-    pub fn health_patience(&self, age: Duration) -> Duration {
+    pub fn health_timeout(&self, age: Duration) -> Duration {
         let budget = Duration::from_millis(self.settings.health_budget_ms);
         if self.can_fail_over() {
-            let in_vain = self.newest_appointment().map_or(0, |entry| entry.in_vain);
-            let patience = budget * (2 << in_vain.min(3));
-            let new = in_vain > 0 && age <= budget * NEW + patience;
-            return if new { patience } else { budget };
+            let failures = self.last_promotion().map_or(0, |entry| entry.in_vain);
+            let extended = budget * (2 << failures.min(3));
+            let is_new = failures > 0 && age <= budget * NEW_PRIMARY_BUDGETS + extended;
+            return if is_new { extended } else { budget };
         }
         budget * (4 << self.unhealthy_streak().min(2))
     }
@@ -409,8 +390,8 @@ impl ClusterState {
         self.history.iter().rev().take_while(|entry| Reason::ServerUnhealthy.is_in(&entry.why)).map(|_| 1).sum()
     }
 
-    /// [`Self::health_patience`] without the back-off, which is meant for overload: for a server that makes no progress at all.
-    pub(crate) fn stall_patience(&self) -> Duration {
+    /// [`Self::health_timeout`] without the back-off, which is meant for overload: for a server that makes no progress at all.
+    pub(crate) fn stall_timeout(&self) -> Duration {
         Duration::from_millis(self.settings.health_budget_ms) * if self.can_fail_over() { 1 } else { 4 }
     }
 
@@ -427,18 +408,18 @@ impl ClusterState {
         self.sync.mode != SyncMode::Degraded && self.databases().count() > 1
     }
 
-    /// What [`HistoryEntry::in_vain`] will be if the primary ends `age` after its appointment. Only a sick one counts; a busy machine has
-    /// other ends as well, and they change nothing.
+    /// The next [`HistoryEntry::in_vain`], if the primary fails `age` after its promotion. Only failed health checks increase it.
+    /// Other failures, which an overloaded machine also has, leave it unchanged.
     #[must_use]
-    pub fn in_vain(&self, age: Duration, sick: bool) -> u32 {
+    pub fn early_failures(&self, age: Duration, unhealthy: bool) -> u32 {
         let budget = Duration::from_millis(self.settings.health_budget_ms);
-        let before = self.newest_appointment().map_or(0, |entry| entry.in_vain);
-        if age <= budget * NEW + self.health_patience(age) { before + u32::from(sick) } else { 0 }
+        let previous = self.last_promotion().map_or(0, |entry| entry.in_vain);
+        if age <= budget * NEW_PRIMARY_BUDGETS + self.health_timeout(age) { previous + u32::from(unhealthy) } else { 0 }
     }
 
-    /// The newest appointment: switchovers that were given up since may stand behind it.
+    /// The latest promotion, skipping abandoned switchovers.
     #[must_use]
-    pub fn newest_appointment(&self) -> Option<&HistoryEntry> {
+    pub fn last_promotion(&self) -> Option<&HistoryEntry> {
         self.history.iter().rfind(|entry| entry.outcome != Outcome::GivenUp)
     }
 
@@ -448,25 +429,25 @@ impl ClusterState {
         self.primary.as_ref().filter(|primary| primary.epoch == epoch).map(|primary| &primary.phase)
     }
 
-    /// PostgreSQL: the number of the newest epoch's timeline. Whatever its primary acknowledged is on that one; what lies on a lower
-    /// one, beyond where the epoch began, was never acknowledged.
+    /// PostgreSQL: the timeline ID of the newest epoch. All writes that its primary acknowledged are on it. WAL on a lower
+    /// timeline beyond the epoch's start was never acknowledged.
     #[must_use]
     pub fn timeline(&self) -> Option<u32> {
         u32::try_from(self.timeline_base?.checked_add_unsigned(self.epoch.0)?).ok()
     }
 
-    /// PostgreSQL: the number that the timeline of the newest epoch must get, where it is not simply the next one: an epoch before it
-    /// has made no timeline, or one that this primary does not know.
+    /// PostgreSQL: the timeline ID that the new primary must use, if it is not simply the next one. That happens when an earlier
+    /// epoch created no timeline, or one unknown to this primary.
     #[must_use]
     pub fn timeline_ahead(&self) -> Option<u32> {
-        let held = self.primary.as_ref()?.began_at.as_ref()?.timeline()?;
+        let current = self.primary.as_ref()?.began_at.as_ref()?.timeline()?;
         let wanted = self.timeline()?;
-        (wanted > held.saturating_add(1)).then_some(wanted)
+        (wanted > current.saturating_add(1)).then_some(wanted)
     }
 
     /// Whether `member` is the primary of the newest epoch and has not vacated it.
     #[must_use]
-    pub fn names(&self, member: MemberId, epoch: Epoch) -> bool {
+    pub fn is_primary_in(&self, member: MemberId, epoch: Epoch) -> bool {
         self.primary.as_ref().is_some_and(|primary| {
             primary.member == member && primary.epoch == epoch && !matches!(primary.phase, Phase::Vacated { .. })
         })

@@ -20,7 +20,7 @@ pub struct Clocks {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Deadline(pub Clocks);
 
-/// Share by which the grantor waits longer than it granted: both sides' clocks may drift.
+/// The fraction by which the grantor waits longer than the lease, to allow for clock drift on both sides.
 pub const DRIFT_MARGIN: f64 = 0.01;
 
 /// `lease` and the drift margin that a grantor adds to it.
@@ -29,10 +29,8 @@ pub fn with_margin(lease: Duration) -> Duration {
     lease + lease.mul_f64(DRIFT_MARGIN)
 }
 
-// === impl Clocks ===
-
 impl Clocks {
-    /// Both clocks moved on by `by`; for tests and simulations.
+    /// Advances both clocks by `by`. For tests and simulations.
     #[must_use]
     pub fn plus(self, by: Duration) -> Self {
         Self { boot: self.boot + by, raw: self.raw + by }
@@ -66,16 +64,14 @@ impl Clocks {
     }
 }
 
-// === impl Deadline ===
-
 impl Deadline {
-    /// Whether a *holder* must consider it over: one clock is enough.
+    /// Whether the deadline has passed on either clock, as a lease *holder* must assume.
     #[must_use]
     pub fn over_for_holder(self, now: Clocks) -> bool {
         now.boot >= self.0.boot || now.raw >= self.0.raw
     }
 
-    /// Whether a *grantor* may consider it over: both clocks must say so.
+    /// Whether the deadline has passed on both clocks, as a lease *grantor* requires.
     #[must_use]
     pub fn over_for_grantor(self, now: Clocks) -> bool {
         now.boot >= self.0.boot && now.raw >= self.0.raw

@@ -1,11 +1,11 @@
 //! Consistency checks of a replica against its primary. They compare rows, not positions.
 //!
 //! ```text
-//!   [ Pass ] ── Rows after a key? ──► primary        count and hash, then the position behind them
-//!            ── applied that? ──► own server
-//!            ── the same range? ──► own server       equal: proven, next range
-//!            ── the same range? ──► primary          changed: compare anew; unchanged, again and again: a difference
-//!            ── the same range? ──► other replicas   who is wrong
+//!   [ Pass ] ── rows after a key? ──► primary        count and hash, then a position that contains them
+//!            ── applied that? ──► local server
+//!            ── the same range? ──► local server     equal: verified, next range
+//!            ── the same range? ──► primary          changed: compare again; repeatedly unchanged: a mismatch
+//!            ── the same range? ──► other replicas   decides which side is wrong
 //! ```
 //!
 //! They need no lock, shared snapshot or pause in replication. The replica is read between two reads of the primary. If those are
@@ -25,48 +25,46 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::compat::names::verify::*;
 pub use budget::Budget;
-pub use pass::{Ask, Pass, Place, Told, Unproven};
-pub use verdict::{Verdict, judge, may_leave};
+pub use pass::{Pass, PassCursor, PassStep, StepResult, UnverifiedTable};
+pub use verdict::{Verdict, arbitrate, can_reclone};
 
-/// Pairs of looks at an unchanged range that must all show the same difference.
+/// How many pairs of reads of an unchanged range must show the same mismatch.
 pub const ROUNDS: u32 = 16;
 
-/// A table; ordered by the bytes of its names, on every server alike.
+/// A table name. Ordered bytewise, so that all servers agree.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Table {
     /// The database (PostgreSQL); empty elsewhere.
     #[serde(default)]
     pub database: String,
-    /// The schema; the database where both are one.
+    /// The schema (PostgreSQL) or the database (MySQL, MariaDB).
     pub schema: String,
-    /// The table.
     pub name: String,
 }
 
-/// Where a row stands in the order in which a table is walked, as its engine writes it.
+/// A row's key in the table's scan order, in the engine's text form.
 pub type Key = Vec<String>;
 
-/// Rows of one table that follow each other.
+/// A range of consecutive rows of one table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Piece {
-    /// Of which table.
+pub struct TableChunk {
     pub table: Table,
-    /// They come after this key; from the first on where there is none.
+    /// The exclusive lower bound. `None`: from the first row.
     pub after: Option<Key>,
-    /// Up to which.
-    pub until: Until,
+    pub until: ChunkEnd,
 }
 
-/// The end of a [`Piece`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Until {
-    /// So many rows at most, none behind the key `end`. Without one: to the end of the table if there are no more.
+pub enum ChunkEnd {
+    /// A limited number of rows, none beyond `end`. Without `end`, the chunk extends to the end of the table if no more rows
+    /// follow.
     Rows {
-        /// At most.
+        /// The row limit.
         most: u64,
-        /// The last key that counts.
+        /// The inclusive upper bound.
         end: Option<Key>,
     },
     /// Up to this key, inclusive.
@@ -75,38 +73,35 @@ pub enum Until {
     End,
 }
 
-/// What a server shows of a piece.
+/// A summary of a chunk's content on one server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Seen {
-    /// Rows.
+pub enum ChunkDigest {
     Rows {
-        /// How many.
         rows: u64,
-        /// Hash of all that is in them.
+        /// Hash of the rows' content.
         digest: String,
     },
     /// There is no such table, or it lacks a column.
     Gone,
-    /// The server says that the table is damaged.
+    /// The server reports that the table is corrupt.
     Damaged,
 }
 
-/// One look at a piece.
+/// The result of reading a chunk once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Look {
-    /// What it shows.
-    pub seen: Seen,
-    /// The last key of the piece; `None`: to the end of the table.
+pub struct ChunkRead {
+    pub seen: ChunkDigest,
+    /// The last key of the chunk. `None`: the end of the table.
     pub until: Option<Key>,
-    /// The last key of the table now, where it was asked for.
+    /// The table's current last key, if requested.
     pub end: Option<Key>,
-    /// A position that contains all that the look shows, as its engine writes it.
+    /// A position that contains every write visible to this read, in the engine's text form.
     pub position: String,
     /// How long the server took, µs; 0: the caller measures it.
     #[serde(default)]
     pub took_us: u64,
-    /// How much of that went into reading the rows, µs: a larger piece costs more of it, and no more of the rest.
+    /// The part of `took_us` spent reading rows. Only this part grows with the chunk size.
     #[serde(default)]
     pub read_us: u64,
     /// Version of the digest. Digests of two versions cannot be compared.
@@ -114,35 +109,33 @@ pub struct Look {
     pub digest_version: u8,
 }
 
-/// Some tables of a server, in their order.
+/// One page of a server's sorted table list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tables {
-    /// The next ones.
     pub tables: Vec<Table>,
-    /// How many there are from there on, these included.
+    /// The number of remaining tables, including this page.
     pub left: u64,
-    /// The server's version: another one may write the same value in another way.
+    /// The server version. Different versions may format the same value differently.
     #[serde(default)]
     pub version: String,
 }
 
-/// What agents ask each other.
+/// A consistency check request between agents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Question {
-    /// The tables after this one.
+pub enum VerifyRequest {
+    /// Lists the tables after this one.
     Tables(Option<Table>),
-    /// What the server shows of a piece.
+    /// Reads the digest of a chunk.
     Look {
-        /// Which.
-        piece: Piece,
-        /// All that its log holds must be visible first: a replica may show a commit that its primary does not show yet.
+        piece: TableChunk,
+        /// Wait until every logged commit is visible. A commit may be visible on a replica before it is on the primary.
         #[serde(default)]
         settled: bool,
-        /// It must have applied this first; a primary is asked without.
+        /// The position that a replica must have applied first. `None` for a primary.
         #[serde(default)]
         reach: Option<String>,
-        /// The asker's [`Look::digest_version`].
+        /// The requester's [`Look::digest_version`].
         #[serde(default)]
         digest_version: u8,
     },
@@ -150,48 +143,45 @@ pub enum Question {
     Begin,
 }
 
-/// The answer to a [`Question`].
+/// The reply to a [`VerifyRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reply {
-    /// To `Tables`.
     Tables(Tables),
-    /// To `Look`.
-    Look(Look),
-    /// To `Begin`.
+    Look(ChunkRead),
     Begun,
-    /// The piece takes too long: ask for fewer rows.
+    /// The read takes too long: request fewer rows.
     TooLong,
-    /// The server has done its share for the moment.
+    /// The server has used up its time budget for now.
     Later {
-        /// Ask again after so long, ms.
+        /// The retry delay.
         ms: u64,
     },
-    /// Not now: why, for people.
+    /// Temporarily unavailable, with the reason.
     Not(String),
-    /// This table cannot be compared: why, for people.
+    /// This table cannot be compared, with the reason.
     Cannot(String),
 }
 
-/// How a member's data stand against the primary's, for people and programs.
+/// The consistency check status of a member.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct VerifyView {
-    /// End of the last whole pass that found no difference, ms since 1970; `None`: never proven.
+    /// Unix time at which the last complete pass without a mismatch ended. `None`: never verified.
     #[serde(default)]
     pub proven_at_ms: Option<u64>,
-    /// How far the present pass is, 0..=1; `None` between two passes.
+    /// Progress of the current pass, 0..=1. `None` between passes.
     #[serde(default)]
     pub progress: Option<f64>,
-    /// The table that it is at.
+    /// The table being compared.
     #[serde(default)]
     pub table: Option<String>,
-    /// Tables that differ, with what follows from it.
+    /// Tables that differ, with the action taken.
     #[serde(default)]
     pub differences: Vec<Difference>,
-    /// Tables that could not be compared in the last pass, or in the present one: the first few.
+    /// The first few tables that could not be compared in the last or current pass.
     #[serde(default)]
-    pub unproven: Vec<Unproven>,
-    /// Why nothing is compared at the moment; empty else.
+    pub unproven: Vec<UnverifiedTable>,
+    /// Why the check is waiting, or empty.
     #[serde(default)]
     pub waits: String,
 }
@@ -199,18 +189,15 @@ pub struct VerifyView {
 /// A table that differs from the primary's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Difference {
-    /// Its name.
     pub table: String,
-    /// When it was found, ms since 1970.
+    /// Unix time of detection.
     pub at_ms: u64,
-    /// What is done, or why nothing is, and the remedy.
+    /// The action taken, or why none is, and the remedy.
     pub then: String,
-    /// Whether it is this member's rows that are wrong: another replica shows what the primary shows.
+    /// Whether this member's rows are the wrong ones, because another replica matches the primary.
     #[serde(default)]
     pub wrong: bool,
 }
-
-// === impl Table ===
 
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -221,12 +208,10 @@ impl fmt::Display for Table {
     }
 }
 
-// === impl Look ===
-
-impl Look {
-    /// A look at a whole table, as far as nothing else is said.
+impl ChunkRead {
+    /// A read of a whole table, with defaults for the other fields.
     #[must_use]
-    pub fn new(seen: Seen) -> Self {
+    pub fn new(seen: ChunkDigest) -> Self {
         Self { seen, until: None, end: None, position: String::new(), took_us: 0, read_us: 0, digest_version: 0 }
     }
 
@@ -236,23 +221,21 @@ impl Look {
         Duration::from_micros(self.took_us)
     }
 
-    /// How long it read rows.
+    /// The time spent reading rows.
     #[must_use]
     pub fn read(&self) -> Duration {
         Duration::from_micros(self.read_us)
     }
 }
 
-// === impl VerifyView ===
-
 impl VerifyView {
-    /// What a person must know of a difference; empty where there is none.
+    /// The warning about the first mismatch, or empty.
     #[must_use]
-    pub fn trouble(&self) -> String {
-        let words = |found: &Difference| {
+    pub fn warning(&self) -> String {
+        let describe = |found: &Difference| {
             crate::Reason::DataMismatch.tag(format!("{} differs from the primary's: {}", found.table, found.then))
         };
-        self.differences.first().map(words).unwrap_or_default()
+        self.differences.first().map(describe).unwrap_or_default()
     }
 
     /// A table in which the member's rows are known to be wrong.

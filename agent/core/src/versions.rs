@@ -2,48 +2,47 @@
 
 use std::fmt::{self, Write};
 
+pub use crate::compat::names::versions::*;
 use crate::ids::{EngineKind, MemberId};
 
-/// How Regent stands to a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
-    /// The whole catalogue of faults is played with it.
+pub enum SupportLevel {
+    /// All fault scenarios are run against it.
     Tested,
     /// Expected to work.
     Supported,
-    /// It runs, and something speaks against it: a person is told.
+    /// It runs, but the operator is warned of a drawback.
     Warned,
-    /// A cluster that has it goes on with a warning; no new one is made with it.
+    /// Existing clusters continue with a warning. New clusters are refused.
     Ending,
     /// It cannot work.
     Refused,
 }
 
-/// What is to be done with a server.
+/// The result of checking a server version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
-    /// How Regent stands to it.
-    pub standing: Standing,
-    /// The version, what speaks against it and the way out, one sentence; empty where nothing does.
+    pub standing: SupportLevel,
+    /// One sentence with the version, the problem and the remedy. Empty if there is no problem.
     pub message: String,
 }
 
-/// The number of a server's version: 8.4.2; PostgreSQL's has two parts, 17.2.0 is 17.2.
+/// A server version, such as 8.4.2. PostgreSQL has only two parts, so 17.2 is stored as 17.2.0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version(pub u32, pub u32, pub u32);
 
-/// From this version on, up to the next row of the same engine.
-struct Row(EngineKind, Version, &'static str, Standing, &'static str);
+/// Applies from this version up to the next row of the same engine.
+struct Row(EngineKind, Version, &'static str, SupportLevel, &'static str);
 
-const fn row(engine: EngineKind, from: (u32, u32, u32), shown: &'static str, standing: Standing, why: &'static str) -> Row {
-    Row(engine, Version(from.0, from.1, from.2), shown, standing, why)
+const fn row(engine: EngineKind, from: (u32, u32, u32), label: &'static str, level: SupportLevel, note: &'static str) -> Row {
+    Row(engine, Version(from.0, from.1, from.2), label, level, note)
 }
 
 /// Oldest first within each engine; what is older than all of them is refused by the first row.
 const TABLE: [Row; 23] = {
     use EngineKind::{Mariadb, Mysql, Postgres};
-    use Standing::{Ending, Refused, Supported, Tested, Warned};
-    const OLD_SERIES: &str = "this release series gets no more fixes: upgrade to the next one with long-term support";
+    use SupportLevel::{Ending, Refused, Supported, Tested, Warned};
+    const END_OF_LIFE: &str = "this release series gets no more fixes: upgrade to the next one with long-term support";
     const TOO_NEW: &str = "newer than what Regent was tested with: try it on a copy first";
     [
         row(
@@ -59,13 +58,13 @@ const TABLE: [Row; 23] = {
         row(Mysql, (9, 0, 0), "9", Tested, ""),
         row(Mysql, (10, 0, 0), "after 9", Warned, TOO_NEW),
         row(Mariadb, (0, 0, 0), "before 10.10", Refused, "a former primary cannot rejoin as a replica: upgrade to 10.11"),
-        row(Mariadb, (10, 10, 0), "10.10", Warned, OLD_SERIES),
+        row(Mariadb, (10, 10, 0), "10.10", Warned, END_OF_LIFE),
         row(Mariadb, (10, 11, 0), "10.11 before 10.11.19", Warned, "replication and cloning bugs are fixed in 10.11.19: update"),
         row(Mariadb, (10, 11, 19), "10.11 from 10.11.19 on", Tested, ""),
-        row(Mariadb, (11, 0, 0), "11.0 to 11.3", Warned, OLD_SERIES),
+        row(Mariadb, (11, 0, 0), "11.0 to 11.3", Warned, END_OF_LIFE),
         row(Mariadb, (11, 4, 0), "11.4 before 11.4.13", Warned, "replication and cloning bugs are fixed in 11.4.13: update"),
         row(Mariadb, (11, 4, 13), "11.4 from 11.4.13 on", Supported, ""),
-        row(Mariadb, (11, 5, 0), "11.5 to 11.7", Warned, OLD_SERIES),
+        row(Mariadb, (11, 5, 0), "11.5 to 11.7", Warned, END_OF_LIFE),
         row(Mariadb, (11, 8, 0), "11.8 before 11.8.9", Warned, "replication and cloning bugs are fixed in 11.8.9: update"),
         row(Mariadb, (11, 8, 9), "11.8 from 11.8.9 on", Tested, ""),
         row(Mariadb, (12, 0, 0), "12 before 12.3.3", Warned, "replication and cloning bugs are fixed in 12.3.3: update"),
@@ -90,11 +89,10 @@ const TABLE: [Row; 23] = {
     ]
 };
 
-/// What stands before the version in the first line of a server's log.
-const STARTS: [&str; 3] = ["(mysqld ", "starting PostgreSQL ", "Starting MariaDB "];
+/// The text that precedes the version in the first line of a server log.
+const LOG_PREFIXES: [&str; 3] = ["(mysqld ", "starting PostgreSQL ", "Starting MariaDB "];
 
-/// How the servers are called.
-const fn product(engine: EngineKind) -> &'static str {
+const fn product_name(engine: EngineKind) -> &'static str {
     match engine {
         EngineKind::Mysql => "MySQL",
         EngineKind::Mariadb => "MariaDB",
@@ -102,92 +100,88 @@ const fn product(engine: EngineKind) -> &'static str {
     }
 }
 
-/// The verdict on the server of `engine` that says `said` of itself: its version variable, `--version`, the first line of its log or
-/// `PG_VERSION`. A text without a number tells nothing, and is no obstacle.
+/// Checks the version in `text`: the server's version variable, `--version` output, first log line or `PG_VERSION`. A text
+/// without a number is accepted.
 #[must_use]
-pub fn judge(engine: EngineKind, said: &str) -> Verdict {
+pub fn check_version(engine: EngineKind, text: &str) -> Verdict {
     let other = match engine {
-        EngineKind::Mysql if said.contains("MariaDB") => Some(EngineKind::Mariadb),
-        EngineKind::Mariadb if !said.contains("MariaDB") && (said.contains("MySQL") || said.contains("(mysqld ")) => {
+        EngineKind::Mysql if text.contains("MariaDB") => Some(EngineKind::Mariadb),
+        EngineKind::Mariadb if !text.contains("MariaDB") && (text.contains("MySQL") || text.contains("(mysqld ")) => {
             Some(EngineKind::Mysql)
         }
         _ => None,
     };
     if let Some(other) = other {
-        let (is, wanted) = (product(other), product(engine));
+        let (actual, expected) = (product_name(other), product_name(engine));
         let message = format!(
-            "the server is {is}, but the configuration says {wanted}: configure the binary of {wanted}, or set `engine: \
+            "the server is {actual}, but the configuration says {expected}: configure the binary of {expected}, or set `engine: \
                  {other}`"
         );
-        return Verdict { standing: Standing::Refused, message };
+        return Verdict { standing: SupportLevel::Refused, message };
     }
-    let Some(version) = Version::of(said) else { return Verdict { standing: Standing::Supported, message: String::new() } };
-    let fits = |row: &&Row| row.0 == engine && row.1 <= version;
-    let Some(Row(.., standing, why)) = TABLE.iter().rfind(fits) else {
-        return Verdict { standing: Standing::Supported, message: String::new() };
+    let Some(version) = Version::of(text) else { return Verdict { standing: SupportLevel::Supported, message: String::new() } };
+    let applies = |row: &&Row| row.0 == engine && row.1 <= version;
+    let Some(Row(.., level, note)) = TABLE.iter().rfind(applies) else {
+        return Verdict { standing: SupportLevel::Supported, message: String::new() };
     };
-    let message = if why.is_empty() { String::new() } else { format!("{} {}: {why}", product(engine), version.shown(engine)) };
-    Verdict { standing: *standing, message }
+    let message =
+        if note.is_empty() { String::new() } else { format!("{} {}: {note}", product_name(engine), version.display(engine)) };
+    Verdict { standing: *level, message }
 }
 
-/// The same by the log of a server that was started: its first line tells the version.
+/// Checks the version in the first line of a server's startup log.
 #[must_use]
-pub fn judge_log(engine: EngineKind, log: &str) -> Verdict {
-    let line = log.lines().find(|line| STARTS.iter().any(|mark| line.contains(mark)));
-    judge(engine, line.unwrap_or_default())
+pub fn check_log(engine: EngineKind, log: &str) -> Verdict {
+    let line = log.lines().find(|line| LOG_PREFIXES.iter().any(|prefix| line.contains(prefix)));
+    check_version(engine, line.unwrap_or_default())
 }
 
-/// The first of `replicas`, with what it says of its version, that could not follow a primary which says `primary`. Whoever says
-/// nothing is no obstacle.
-pub fn left_behind<'a>(
+/// The first replica, with its version, that is too old to follow a primary of version `primary`. Unknown versions are accepted.
+pub fn outdated_replica<'a>(
     engine: EngineKind,
     primary: &str,
     replicas: impl IntoIterator<Item = (MemberId, &'a str)>,
 ) -> Option<(MemberId, &'a str)> {
     let primary = Version::of(primary)?;
-    replicas.into_iter().find(|(_, said)| Version::of(said).is_some_and(|replica| primary.outruns(replica, engine)))
+    replicas.into_iter().find(|(_, text)| Version::of(text).is_some_and(|replica| primary.is_newer_major(replica, engine)))
 }
 
-/// What a member says whose MySQL is older than the one that its data have had.
-pub const DATA_OF_NEWER: &str = "a newer server has changed its data, and this one cannot read them any more";
+/// The message of a member whose MySQL is older than the last server that used its data.
+pub const DATA_TOO_NEW: &str = "a newer server has changed its data, and this one cannot read them any more";
 
-/// The series of MySQL with long-term support: data go from one to the next, and pass none of them by.
-const LONG_TERM: [Version; 3] = [Version(8, 0, 0), Version(8, 4, 0), Version(9, 7, 0)];
+/// MySQL's long-term support versions. An upgrade cannot skip any of them.
+const MYSQL_LTS: [Version; 3] = [Version(8, 0, 0), Version(8, 4, 0), Version(9, 7, 0)];
 
-/// From this release on MySQL clones others of its series; before, only its equals.
-const CLONES_ITS_SERIES: Version = Version(8, 0, 37);
+/// From this release on, MySQL clones across patch releases of a major version. Earlier ones need identical versions.
+const CROSS_PATCH_CLONE: Version = Version(8, 0, 37);
 
-/// The series through which data of a server of `from` must go before one of `to` takes them; `None` where it takes them as they are.
+/// The major version that an upgrade from `from` to `to` must pass through. `None` if it can be direct.
 #[must_use]
-pub fn by_way_of(engine: EngineKind, from: Version, to: Version) -> Option<Version> {
-    let between = |series: &Version| series.outruns(from, engine) && to.outruns(*series, engine);
-    LONG_TERM.into_iter().filter(|_| engine == EngineKind::Mysql).find(between)
+pub fn intermediate_lts(engine: EngineKind, from: Version, to: Version) -> Option<Version> {
+    let between = |lts: &Version| lts.is_newer_major(from, engine) && to.is_newer_major(*lts, engine);
+    MYSQL_LTS.into_iter().filter(|_| engine == EngineKind::Mysql).find(between)
 }
 
-/// The table as the documentation has it, in Markdown.
+/// Renders the table for the documentation.
 #[must_use]
 pub fn markdown() -> String {
     let mut table = "| server | versions | Regent | |\n| --- | --- | --- | --- |\n".to_owned();
-    for Row(engine, _, shown, standing, why) in &TABLE {
-        let server = product(*engine);
-        let _ = writeln!(table, "| {server} | {shown} | {standing} | {why} |");
+    for Row(engine, _, label, level, note) in &TABLE {
+        let server = product_name(*engine);
+        let _ = writeln!(table, "| {server} | {label} | {level} | {note} |");
     }
     table
 }
 
-// === impl Verdict ===
-
 impl Verdict {
-    /// Whether the server must not be started; `new`: its data directory is still to be made.
+    /// Whether the server must not be started. `is_new`: its data directory is not created yet.
     #[must_use]
-    pub fn refuses(&self, new: bool) -> bool {
-        self.standing == Standing::Refused || (new && self.standing == Standing::Ending)
+    pub fn refuses(&self, is_new: bool) -> bool {
+        self.standing == SupportLevel::Refused || (is_new && self.standing == SupportLevel::Ending)
     }
 }
 
-// === impl Standing ===
-
-impl fmt::Display for Standing {
+impl fmt::Display for SupportLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Tested => "tested",
@@ -199,58 +193,56 @@ impl fmt::Display for Standing {
     }
 }
 
-// === impl Version ===
-
 impl Version {
-    /// The first number in a text of the server's: `8.4.2`, `5.5.5-10.11.6-MariaDB`, `17.2 (Debian …)`, `18beta1`,
+    /// Parses the first version number in a server's output: `8.4.2`, `5.5.5-10.11.6-MariaDB`, `17.2 (Debian …)`, `18beta1`,
     /// `…/mysqld (mysqld 8.0.28) starting as process 1`.
     #[must_use]
-    pub fn of(said: &str) -> Option<Self> {
-        // Old MariaDB servers say this to old clients.
-        let said = said.strip_prefix("5.5.5-").unwrap_or(said);
-        // Numbers in paths and dates are none.
-        let begin = STARTS
+    pub fn of(text: &str) -> Option<Self> {
+        // Old MariaDB servers add this prefix for old clients.
+        let text = text.strip_prefix("5.5.5-").unwrap_or(text);
+        // Skip numbers in paths and dates.
+        let begin = LOG_PREFIXES
             .iter()
             .chain(&[" Ver ", "PostgreSQL) "])
-            .find_map(|mark| said.find(mark).map(|at| at + mark.len()))
+            .find_map(|prefix| text.find(prefix).map(|at| at + prefix.len()))
             .unwrap_or(0);
-        let number = &said[begin..][said[begin..].find(|letter: char| letter.is_ascii_digit())?..];
+        let number = &text[begin..][text[begin..].find(|letter: char| letter.is_ascii_digit())?..];
         let end = number.find(|letter: char| !letter.is_ascii_digit() && letter != '.').unwrap_or(number.len());
         let mut parts = number[..end].split('.').map_while(|part| part.parse().ok());
         Some(Self(parts.next()?, parts.next().unwrap_or(0), parts.next().unwrap_or(0)))
     }
 
-    /// Whether a replica of `other` must not follow a primary of this version: replication goes from old to new only. Releases of one
-    /// series count as equal.
+    /// Whether this major version is newer than `other`'s. If so, `other` cannot be its replica: replication only goes from old
+    /// to new.
     #[must_use]
-    pub fn outruns(self, other: Self, engine: EngineKind) -> bool {
-        let series = |of: Self| if engine == EngineKind::Postgres { (of.0, 0) } else { (of.0, of.1) };
-        series(self) > series(other)
+    pub fn is_newer_major(self, other: Self, engine: EngineKind) -> bool {
+        let major = |version: Self| if engine == EngineKind::Postgres { (version.0, 0) } else { (version.0, version.1) };
+        major(self) > major(other)
     }
 
-    /// Whether a member of this version can take a dump of a server of version `source`, and then receive from it.
+    /// Whether this version can load a dump from version `source`, and then replicate from it.
     #[must_use]
     pub fn reads_dump_of(self, source: Self, engine: EngineKind) -> bool {
-        let fits = match engine {
-            // Replication passes none of its long-term series by, either.
-            EngineKind::Mysql => by_way_of(engine, source, self).is_none(),
+        let compatible = match engine {
+            // Replication cannot skip a long-term support version either.
+            EngineKind::Mysql => intermediate_lts(engine, source, self).is_none(),
             EngineKind::Mariadb => true,
-            // It gives files, and these fit one series only.
-            EngineKind::Postgres => !self.outruns(source, engine),
+            // A physical copy works only within one major version.
+            EngineKind::Postgres => !self.is_newer_major(source, engine),
         };
         // Dumps, like replication, go from old to new.
-        fits && !source.outruns(self, engine)
+        compatible && !source.is_newer_major(self, engine)
     }
 
     /// Whether a MySQL server of this version can clone one of version `source`.
     #[must_use]
-    pub fn clones(self, source: Self) -> bool {
-        (self.0, self.1) == (source.0, source.1) && (self == source || self.min(source) >= CLONES_ITS_SERIES)
+    pub fn can_clone(self, source: Self) -> bool {
+        (self.0, self.1) == (source.0, source.1) && (self == source || self.min(source) >= CROSS_PATCH_CLONE)
     }
 
-    /// As people write it.
+    /// Formats the version in the engine's usual notation.
     #[must_use]
-    pub fn shown(self, engine: EngineKind) -> String {
+    pub fn display(self, engine: EngineKind) -> String {
         match engine {
             EngineKind::Postgres => format!("{}.{}", self.0, self.1),
             _ => format!("{}.{}.{}", self.0, self.1, self.2),

@@ -6,31 +6,27 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{EngineKind, Epoch, MemberId};
 use crate::message::{Role, ServerStatus};
-use crate::state::{Beginnings, HandedOver, HistoryEntry, Phase, SyncMode};
-use crate::versions::left_behind;
+use crate::state::{BranchPoints, HandedOver, HistoryEntry, Phase, SyncMode};
+use crate::versions::outdated_replica;
 
 /// The cluster as one agent sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ClusterView {
-    /// Its name.
     pub name: String,
-    /// Its engine.
     pub engine: Option<EngineKind>,
-    /// Its random identity.
     pub cluster_id: String,
     /// (generation, epoch) is the fencing token.
     pub generation: u64,
-    /// Another number each time a backup has taken the place of the data.
+    /// The data incarnation, which changes with each in-place restore.
     #[serde(default)]
     pub life: u64,
-    /// The member that keeps what the last restore has replaced.
+    /// The member that retains the pre-restore data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_by: Option<MemberId>,
     /// The newest epoch.
     pub epoch: Epoch,
-    /// The appointed member.
     pub primary: Option<MemberId>,
-    /// How far the appointment has come.
+    /// The progress of the primary's promotion.
     pub phase: Option<Phase>,
     /// The Raft leader, as this agent knows it.
     pub leader: Option<MemberId>,
@@ -39,31 +35,27 @@ pub struct ClusterView {
     /// Whether `regentctl stop` is in force. The servers may still be shutting down.
     #[serde(default)]
     pub stopped: bool,
-    /// The sync set.
     pub sync: SyncView,
-    /// All members.
     pub members: Vec<MemberView>,
     /// The id that the next new member gets.
     #[serde(default)]
     pub next_id: MemberId,
     /// What the coordinator does or why it does nothing, one sentence.
     pub status: String,
-    /// A switchover under way: to whom.
+    /// The target of the switchover in progress.
     pub switchover: Option<String>,
-    /// Set while another cluster has the writes that this one gave it.
+    /// Set while write authority is handed over to another cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handed_over: Option<HandedOver>,
-    /// Appointments, oldest first.
+    /// Promotions, oldest first.
     pub history: Vec<HistoryEntry>,
 }
 
-// === impl ClusterView ===
-
 impl ClusterView {
-    /// The member of this name. One that it has replaced may be listed yet, by the same name: ids only grow.
+    /// Finds a member by name. A replaced member may still be listed under the same name, so the highest id wins.
     #[must_use]
     pub fn named(&self, name: &str) -> Option<&MemberView> {
-        let members = self.members.iter().filter(|member| member.name == name && !member.id.is_outside());
+        let members = self.members.iter().filter(|member| member.name == name && !member.id.is_source());
         members.max_by_key(|member| member.id)
     }
 
@@ -73,37 +65,41 @@ impl ClusterView {
         self.members.iter().filter_map(|member| member.estimated_failover_ms).min()
     }
 
-    /// Whether this picture is of a later time than `other`, as far as changes of primary go.
+    /// Whether this view is more recent than `other`, judged by changes of primary.
     #[must_use]
     pub fn is_newer(&self, other: &Self) -> bool {
         let serves = |view: &Self| view.phase == Some(Phase::Serving);
         let rank = |view: &Self| (view.generation, view.epoch, serves(view));
-        rank(self) > rank(other) || (rank(self) == rank(other) && self.remembers_more(other))
+        rank(self) > rank(other) || (rank(self) == rank(other) && self.has_later_history(other))
     }
 
-    /// Whether its history goes on where that of `other` ends. The length does not tell: it has a bound.
+    /// Whether this history continues past the end of `other`'s. Lengths cannot be compared, because they are bounded.
     #[must_use]
-    pub fn remembers_more(&self, other: &Self) -> bool {
+    pub fn has_later_history(&self, other: &Self) -> bool {
         let Some(last) = other.history.last() else { return !self.history.is_empty() };
-        self.history.iter().rev().position(|entry| entry.is(last)).is_some_and(|later| later > 0)
+        self.history.iter().rev().position(|entry| entry.is_same_event(last)).is_some_and(|later| later > 0)
     }
 
-    /// Who could not follow the new primary after a switchover to `to`, or to the best candidate, for its server is older; with the
-    /// remedy. The present primary is not counted: it is the next to be upgraded.
+    /// Describes a replica that is too old to follow `to`, or the best candidate, after a switchover, and the remedy. The current
+    /// primary is ignored, because it is upgraded next.
     #[must_use]
-    pub fn left_behind(&self, to: Option<MemberId>) -> Option<String> {
+    pub fn version_obstacle(&self, to: Option<MemberId>) -> Option<String> {
         let engine = self.engine?;
-        let stays = |member: &&MemberView| {
+        let is_replica = |member: &&MemberView| {
             member.role != Role::Witness && Some(member.id) != self.primary && member.standing != "leaving"
         };
-        let replicas: Vec<&MemberView> = self.members.iter().filter(stays).collect();
+        let replicas: Vec<&MemberView> = self.members.iter().filter(is_replica).collect();
         let obstacle = |new: &MemberView| {
             let others = replicas.iter().filter(|other| other.id != new.id).map(|other| (other.id, &*other.version));
-            let (older, said) = left_behind(engine, &new.version, others)?;
-            Some(format!("{older} runs {said} and could not replicate from {} ({}): upgrade {older} first", new.id, new.version))
+            let (older, version) = outdated_replica(engine, &new.version, others)?;
+            Some(format!(
+                "{older} runs {version} and could not replicate from {} ({}): upgrade {older} first",
+                new.id, new.version
+            ))
         };
-        let fits = |member: &&&MemberView| to.map_or(member.role == Role::Replica && member.in_sync_set, |to| member.id == to);
-        let obstacles: Vec<Option<String>> = replicas.iter().filter(fits).map(|member| obstacle(member)).collect();
+        let eligible =
+            |member: &&&MemberView| to.map_or(member.role == Role::Replica && member.in_sync_set, |to| member.id == to);
+        let obstacles: Vec<Option<String>> = replicas.iter().filter(eligible).map(|member| obstacle(member)).collect();
         obstacles.into_iter().min_by_key(Option::is_some).flatten()
     }
 }
@@ -111,83 +107,75 @@ impl ClusterView {
 /// The sync set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncView {
-    /// Its version.
     pub version: u64,
-    /// Whether commits wait.
     pub mode: SyncMode,
-    /// For how many.
+    /// How many acknowledgements a commit waits for.
     pub required_acks: u32,
-    /// Of whom.
+    /// The replicas whose acknowledgements count.
     pub members: Vec<MemberId>,
-    /// How many of them receive from the primary, as its own member sees it; `None` on the others.
+    /// How many of them are connected to the primary. Only the primary's agent reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attached: Option<u64>,
-    /// What a candidate must hold, as text.
+    /// The minimum promotion position, as text.
     pub floor: Option<String>,
 }
 
-/// One member.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct MemberView {
-    /// Its id.
     pub id: MemberId,
-    /// Its name.
     pub name: String,
-    /// What its server does.
     pub role: Role,
-    /// Its server.
     pub server: ServerStatus,
     /// The newest epoch that it followed or served.
     pub epoch: Epoch,
-    /// How much history it holds, as text.
+    /// Its GTIDs or LSN, as text.
     pub position: Option<String>,
-    /// The same, for other agents.
+    /// The position in structured form, for other agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<crate::position::Position>,
-    /// When the server was asked for that, ms since 1970 by the member's clock: what was acknowledged before is in it. `None` where an
-    /// older agent does not tell.
+    /// When the position was queried, in Unix time by the member's clock. It contains every write acknowledged before then. An
+    /// older agent does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_ms: Option<u64>,
-    /// The same as one number: LSN or number of transactions.
+    /// The position as one number: the LSN or the transaction count.
     pub position_amount: Option<u64>,
-    /// What it lacks of the primary: bytes (PostgreSQL) or transactions.
+    /// Lag behind the primary, in bytes (PostgreSQL) or transactions.
     pub lag: Option<u64>,
-    /// Age of what it applied, ms.
+    /// The age of the last applied transaction.
     pub lag_ms: Option<u64>,
     /// Estimated time without writes if the primary crashed now and this member took over, ms. `None` if it is no candidate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub estimated_failover_ms: Option<u64>,
-    /// Left of its lease, ms: as it counts itself, or as the leader does, who waits a little longer. `None` for replicas.
+    /// The remaining lease, as counted by the member or by the Raft leader, which waits slightly longer. `None` for replicas.
     pub lease_ms: Option<u64>,
     /// Whether its database is writable, under a lease.
     pub writable: bool,
-    /// Whether its database says that it is writable, with or without a right to it.
+    /// Whether its server reports being writable, with or without a lease.
     #[serde(default)]
     pub says_writable: bool,
     /// Why this primary cannot take a write. An older agent does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub write_obstacle: Option<crate::serving::WriteObstacle>,
-    /// It was primary a moment ago, and keeps no client session yet.
+    /// It was recently primary, and keeps no client session yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,
     /// Its agent is shutting down.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaving: bool,
-    /// Whether its agent knows `regentctl stop`.
+    /// Whether its agent supports `regentctl stop`.
     #[serde(default)]
     pub supports_stop: bool,
-    /// Whether it is in the sync set.
     pub in_sync_set: bool,
-    /// Whether this agent's Raft is leader.
+    /// Whether it is the Raft leader.
     pub leader: bool,
-    /// Age of the leader's last report of it, ms.
+    /// The age of its last report to the Raft leader.
     pub age_ms: Option<u64>,
-    /// Why it is not healthy or cannot be appointed; empty when all is well.
+    /// Why it is unhealthy or cannot be promoted. Otherwise empty.
     pub why_not: String,
-    /// What speaks against it though it works: nothing is done about it, and a person should.
+    /// Problems that do not stop it from working. Regent takes no action on them, but an operator should.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The version of its server; empty where it is not known.
+    /// The server version, or empty if unknown.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub version: String,
     /// The builds of its agent and supervisor. An older agent does not report them.
@@ -195,9 +183,9 @@ pub struct MemberView {
     pub builds: Option<Box<crate::builds::Builds>>,
     /// Progress of a reclone, 0..=1.
     pub reclone_progress: Option<f64>,
-    /// How it came back last: follow, rewind, reclone; empty if it never left.
+    /// How it last rejoined: follow, rewind or reclone. Empty if it never left.
     pub rejoin: String,
-    /// The longest election time-out that its Raft runs with, ms; 0 where it is not known.
+    /// Its maximum Raft election timeout, or 0 if unknown.
     #[serde(default)]
     pub election_max_ms: u64,
     /// `host:port` of the database.
@@ -207,92 +195,87 @@ pub struct MemberView {
     /// `host:port` where other agents reach it.
     #[serde(default)]
     pub peer_address: String,
-    /// What stands between it and a full member, as the leader knows it: `joining` (no part in Raft yet), `learner` (no vote
-    /// yet), `leaving` (to be removed); empty for a full member.
+    /// The membership state according to the Raft leader: `joining` (not in Raft yet), `learner` (no vote yet) or `leaving` (to
+    /// be removed). Empty for a full member.
     #[serde(default)]
     pub standing: String,
-    /// Whether it knows all that it acknowledged.
+    /// Whether a reboot may have lost writes that it acknowledged from memory.
     #[serde(default)]
-    pub memory: crate::message::Memory,
-    /// How its data stand against the primary's; `None` where there are none, or an older agent does not tell.
+    pub memory: crate::message::AckedWrites,
+    /// The consistency check status. `None` if it has no data, or its agent is too old.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verify: Option<Box<crate::verify::VerifyView>>,
-    /// Its certificate; `None` where an older agent does not tell.
+    /// An older agent does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<Box<CertificateView>>,
-    /// By what its server is verified, for other agents; `None` where an older agent does not tell.
+    /// How other agents verify its server's TLS certificate. An older agent does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server_tls: Option<Box<crate::server_tls::ServerTls>>,
-    /// How its server stands with readers of changes; `None` where an older agent does not tell.
+    /// Its server's CDC status. An older agent does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub capture: Option<Box<crate::capture::Capture>>,
-    /// Whose data it holds: the number changes when a backup has taken their place. `None` where an older agent does not tell.
+    pub capture: Option<Box<crate::capture::ServerCdc>>,
+    /// Its data incarnation. An older agent does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<u64>,
-    /// The same on members that let clients in by the same rules of people's own; empty: whoever has a password gets in.
+    /// Equal on members that have the same custom client authentication rules. Empty: any client with a password may connect.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub client_rules: String,
-    /// Whether its agent knows clusters that take each other's place; an older one does not.
+    /// Whether its agent supports site switchovers.
     #[serde(default)]
     pub hands_over: bool,
-    /// Whose data it holds that follows another site, as its own agent knows it; `None` of other members.
+    /// The data lineage of a member that follows another site. Only its own agent reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub line: Option<Box<crate::line::Line>>,
-    /// Whether its agent knows data that come to another major version; an older one does not.
+    pub line: Option<Box<crate::lineage::Lineage>>,
+    /// Whether its agent supports major upgrades.
     #[serde(default)]
     pub upgrades: bool,
-    /// Whether its agent knows [`crate::Settings::max_backlog_ms`]; an older one does not.
+    /// Whether its agent supports commit throttling ([`crate::Settings::max_backlog_ms`]).
     #[serde(default)]
     pub brakes: bool,
     /// See [`crate::message::Report::knows_stall_tolerance`].
     #[serde(default)]
     pub knows_stall_tolerance: bool,
-    /// How long its commits wait so that replicas keep up, µs; `None` of other members, and without that setting.
+    /// The delay added to commits so that replicas keep up. Only its own agent reports it, and only with `max_backlog_ms`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit_delay_us: Option<u64>,
-    /// Its data volume, as its own agent knows it; `None` of other members.
+    /// Its data volume. Only its own agent reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<VolumeView>,
     /// Results of the probes by name: milliseconds, or the error.
     pub probes: BTreeMap<String, ProbeView>,
 }
 
-/// What another site asks that follows this cluster, or is to.
+/// What a current or future standby cluster needs to know about this cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SiteView {
-    /// By what the members' database servers are verified, by their addresses (`host:port`); whoever is not known is left out.
+    /// How to verify each database server's TLS certificate, by `host:port`. Unknown servers are omitted.
     pub servers: BTreeMap<String, crate::server_tls::ServerTls>,
-    /// What each primary held when it took over (MariaDB).
-    pub beginnings: Beginnings,
+    /// MariaDB: the starting position of each new primary.
+    pub beginnings: BranchPoints,
 }
 
-/// A volume, bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeView {
-    /// All of it.
     pub size_bytes: u64,
-    /// What is free of it.
     pub free_bytes: u64,
 }
 
-/// A member's certificate, and whom it believes. Keys of CAs have the name that `regentctl certs` shows.
+/// A member's certificate and trusted CAs. CA keys are named as in `regentctl certs`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateView {
-    /// When it ends, or the CA does, Unix time in seconds.
+    /// When the certificate or its CA expires, Unix time in seconds.
     pub ends: u64,
     /// The CA that signed it.
     pub signed_by: String,
-    /// All CAs whose certificates the member believes, the newest first.
+    /// The trusted CAs, newest first.
     pub believes: Vec<String>,
 }
 
 /// The last result of one probe.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ProbeView {
-    /// Whether it succeeded.
     pub ok: bool,
-    /// How long it took, ms.
     pub ms: f64,
     /// What went wrong; empty when ok.
     pub error: String,
@@ -303,7 +286,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_has_replaced_a_member_is_found_by_their_name() {
+    fn lookup_by_name_finds_the_replacement_member() {
         let member = |id| MemberView { id: MemberId(id), name: "m1".to_owned(), ..MemberView::default() };
         let view = ClusterView { members: vec![member(1), member(4)], ..ClusterView::default() };
         assert_eq!(view.named("m1").map(|found| found.id), Some(MemberId(4)));

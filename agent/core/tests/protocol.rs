@@ -1,53 +1,53 @@
-//! The counter-examples that shaped the protocol, each against the decisions that must not repeat it.
+//! Regression tests for the counterexamples that shaped the protocol.
 
-#[path = "protocol/applying.rs"]
-mod applying;
-#[path = "protocol/appointments.rs"]
-mod appointments;
+#[path = "protocol/apply_backlog.rs"]
+mod apply_backlog;
 #[path = "protocol/automatic.rs"]
 mod automatic;
-#[path = "protocol/choosing.rs"]
-mod choosing;
+#[path = "protocol/candidate_choice.rs"]
+mod candidate_choice;
 #[path = "protocol/commands.rs"]
 mod commands;
 #[path = "protocol/coordinator_events.rs"]
 mod coordinator_events;
-#[path = "protocol/data.rs"]
-mod data;
 #[path = "protocol/draining.rs"]
 mod draining;
-#[path = "protocol/everyday.rs"]
-mod everyday;
+#[path = "protocol/failover.rs"]
+mod failover;
 #[path = "protocol/forced.rs"]
 mod forced;
-#[path = "protocol/growing.rs"]
-mod growing;
-#[path = "protocol/leading.rs"]
-mod leading;
+#[path = "protocol/leadership.rs"]
+mod leadership;
 #[path = "protocol/member_events.rs"]
 mod member_events;
+#[path = "protocol/member_safety.rs"]
+mod member_safety;
 #[path = "protocol/members.rs"]
 mod members;
-#[path = "protocol/memory.rs"]
-mod memory;
+#[path = "protocol/memory_acks.rs"]
+mod memory_acks;
+#[path = "protocol/normal_load.rs"]
+mod normal_load;
 #[path = "protocol/outages.rs"]
 mod outages;
-#[path = "protocol/outside.rs"]
-mod outside;
-#[path = "protocol/pace.rs"]
-mod pace;
+#[path = "protocol/poll_intervals.rs"]
+mod poll_intervals;
+#[path = "protocol/preconditions.rs"]
+mod preconditions;
 #[path = "protocol/preflight.rs"]
 mod preflight;
-#[path = "protocol/promises.rs"]
-mod promises;
 #[path = "protocol/promotion.rs"]
 mod promotion;
+#[path = "protocol/recloning.rs"]
+mod recloning;
 #[path = "protocol/released_settings.rs"]
 mod released_settings;
-#[path = "protocol/replacing.rs"]
-mod replacing;
+#[path = "protocol/reporting.rs"]
+mod reporting;
 #[path = "protocol/restoring.rs"]
 mod restoring;
+#[path = "protocol/scale_out.rs"]
+mod scale_out;
 #[path = "protocol/serving_verdict.rs"]
 mod serving_verdict;
 #[path = "protocol/shutdown.rs"]
@@ -58,11 +58,11 @@ mod silence;
 mod silent_primary;
 #[path = "protocol/stalls.rs"]
 mod stalls;
+#[path = "protocol/standby.rs"]
+mod standby;
+#[path = "protocol/startup_waits.rs"]
+mod startup_waits;
 #[path = "protocol/support.rs"]
 mod support;
-#[path = "protocol/telling.rs"]
-mod telling;
 #[path = "protocol/upgrading.rs"]
 mod upgrading;
-#[path = "protocol/waiting.rs"]
-mod waiting;

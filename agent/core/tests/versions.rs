@@ -1,13 +1,13 @@
-//! The one table of versions: what servers say of themselves, and what Regent makes of it.
+//! Version parsing and the table of supported versions.
 
 use std::path::Path;
 
 use regent_core::EngineKind::{Mariadb, Mysql, Postgres};
-use regent_core::versions::{Standing, Version, by_way_of, judge, judge_log, markdown};
+use regent_core::versions::{SupportLevel, Version, check_log, check_version, intermediate_lts, markdown};
 
 #[test]
-fn a_version_is_read_from_whatever_a_server_says_of_itself() {
-    let said = [
+fn version_is_parsed_from_every_server_output_format() {
+    let cases = [
         ("8.4.2", Version(8, 4, 2)),
         ("8.0.36-28", Version(8, 0, 36)),
         ("5.5.5-10.11.6-MariaDB-1:10.11.6+maria~ubu2204-log", Version(10, 11, 6)),
@@ -23,15 +23,15 @@ fn a_version_is_read_from_whatever_a_server_says_of_itself() {
         ("2026-12-23 10:00:00 0 [Note] Starting MariaDB 11.8.9-MariaDB source revision ab12 as process 7", Version(11, 8, 9)),
         ("2026-12-23 10:00:00 UTC [7] LOG:  starting PostgreSQL 15.20 (Debian) on x86_64", Version(15, 20, 0)),
     ];
-    for (text, version) in said {
+    for (text, version) in cases {
         assert_eq!(Version::of(text), Some(version), "{text}");
     }
     assert_eq!(Version::of(""), None);
 }
 
 #[test]
-fn data_of_mysql_pass_no_series_with_long_term_support_by() {
-    let way = |engine, from: &str, to: &str| by_way_of(engine, Version::of(from).unwrap(), Version::of(to).unwrap());
+fn mysql_upgrade_cannot_skip_an_lts_version() {
+    let via = |engine, from: &str, to: &str| intermediate_lts(engine, Version::of(from).unwrap(), Version::of(to).unwrap());
     for (from, to, first) in [
         ("8.0.46", "8.4", None),
         ("8.0.46", "9.7.4", Some(Version(8, 4, 0))),
@@ -40,75 +40,75 @@ fn data_of_mysql_pass_no_series_with_long_term_support_by() {
         ("9.2.0", "9.7", None),
         ("8.4.9", "26.7", Some(Version(9, 7, 0))),
     ] {
-        assert_eq!(way(Mysql, from, to), first, "{from} to {to}");
+        assert_eq!(via(Mysql, from, to), first, "{from} to {to}");
     }
-    assert_eq!(way(Mariadb, "10.11.19-MariaDB", "12.3"), None);
+    assert_eq!(via(Mariadb, "10.11.19-MariaDB", "12.3"), None);
 }
 
 #[test]
-fn each_version_that_people_bring_has_its_verdict() {
+fn common_versions_have_the_expected_support_level() {
     let verdicts = [
-        (Mysql, "8.0.29", Standing::Refused),
-        (Mysql, "8.0.30", Standing::Warned),
-        (Mysql, "8.0.36-28", Standing::Warned),
-        (Mysql, "8.4.2", Standing::Tested),
-        (Mysql, "9.6.0", Standing::Tested),
-        (Mysql, "26.7.0", Standing::Warned),
-        (Mariadb, "10.6.20-MariaDB", Standing::Refused),
-        (Mariadb, "10.11.6-MariaDB", Standing::Warned),
-        (Mariadb, "10.11.19-MariaDB", Standing::Tested),
-        (Mariadb, "11.4.13-MariaDB", Standing::Supported),
-        (Mariadb, "11.8.9-MariaDB", Standing::Tested),
-        (Mariadb, "12.3.3-MariaDB", Standing::Supported),
-        (Postgres, "13.22", Standing::Refused),
-        (Postgres, "14", Standing::Ending),
-        (Postgres, "15.20", Standing::Tested),
-        (Postgres, "18", Standing::Tested),
-        (Postgres, "19beta1", Standing::Warned),
+        (Mysql, "8.0.29", SupportLevel::Refused),
+        (Mysql, "8.0.30", SupportLevel::Warned),
+        (Mysql, "8.0.36-28", SupportLevel::Warned),
+        (Mysql, "8.4.2", SupportLevel::Tested),
+        (Mysql, "9.6.0", SupportLevel::Tested),
+        (Mysql, "26.7.0", SupportLevel::Warned),
+        (Mariadb, "10.6.20-MariaDB", SupportLevel::Refused),
+        (Mariadb, "10.11.6-MariaDB", SupportLevel::Warned),
+        (Mariadb, "10.11.19-MariaDB", SupportLevel::Tested),
+        (Mariadb, "11.4.13-MariaDB", SupportLevel::Supported),
+        (Mariadb, "11.8.9-MariaDB", SupportLevel::Tested),
+        (Mariadb, "12.3.3-MariaDB", SupportLevel::Supported),
+        (Postgres, "13.22", SupportLevel::Refused),
+        (Postgres, "14", SupportLevel::Ending),
+        (Postgres, "15.20", SupportLevel::Tested),
+        (Postgres, "18", SupportLevel::Tested),
+        (Postgres, "19beta1", SupportLevel::Warned),
     ];
-    for (engine, said, standing) in verdicts {
-        let verdict = judge(engine, said);
-        assert_eq!(verdict.standing, standing, "{engine} {said}: {}", verdict.message);
-        let silent = matches!(standing, Standing::Tested | Standing::Supported);
-        assert_eq!(verdict.message.is_empty(), silent, "{engine} {said}: {}", verdict.message);
+    for (engine, text, level) in verdicts {
+        let verdict = check_version(engine, text);
+        assert_eq!(verdict.standing, level, "{engine} {text}: {}", verdict.message);
+        let no_warning = matches!(level, SupportLevel::Tested | SupportLevel::Supported);
+        assert_eq!(verdict.message.is_empty(), no_warning, "{engine} {text}: {}", verdict.message);
     }
 }
 
 #[test]
-fn a_cluster_goes_on_with_what_it_has_where_that_can_work_and_no_new_one_is_made_with_it() {
-    let fourteen = judge(Postgres, "14.23");
+fn deprecated_version_is_refused_only_for_new_clusters() {
+    let fourteen = check_version(Postgres, "14.23");
     assert!(fourteen.refuses(true) && !fourteen.refuses(false));
-    assert!(judge(Mysql, "8.0.28").refuses(false) && !judge(Mysql, "8.0.33").refuses(true));
-    assert!(!judge(Mysql, "no number").refuses(true), "what is not known is no obstacle");
+    assert!(check_version(Mysql, "8.0.28").refuses(false) && !check_version(Mysql, "8.0.33").refuses(true));
+    assert!(!check_version(Mysql, "no number").refuses(true), "what is not known is no obstacle");
 }
 
 #[test]
-fn a_server_that_ended_at_its_start_is_judged_by_its_log() {
+fn version_of_a_server_that_failed_to_start_is_read_from_its_log() {
     let log = "2026-12-23T10:00:00.1Z 0 [System] [MY-010116] [Server] /usr/sbin/mysqld (mysqld 8.0.28) starting as process 7\n\
                2026-12-23T10:00:00.2Z 0 [ERROR] [MY-000067] [Server] unknown variable 'innodb-redo-log-capacity=64M'.\n";
-    assert!(judge_log(Mysql, log).refuses(false));
-    assert_eq!(judge_log(Mysql, "2026-12-23 something else").standing, Standing::Supported);
+    assert!(check_log(Mysql, log).refuses(false));
+    assert_eq!(check_log(Mysql, "2026-12-23 something else").standing, SupportLevel::Supported);
 }
 
 #[test]
-fn the_program_of_another_product_is_named_as_such() {
-    let verdict = judge(Mysql, "mysqld  Ver 10.11.19-MariaDB-deb12 for debian-linux-gnu");
+fn binary_of_another_engine_is_refused_by_name() {
+    let verdict = check_version(Mysql, "mysqld  Ver 10.11.19-MariaDB-deb12 for debian-linux-gnu");
     assert!(verdict.refuses(false) && verdict.message.contains("the server is MariaDB"), "{}", verdict.message);
-    assert!(judge(Mariadb, "mysqld  Ver 8.4.2 for Linux (MySQL Community Server - GPL)").refuses(false));
-    assert!(!judge(Mariadb, "mysqld (mysqld 10.11.19-MariaDB) starting as process 7").refuses(false));
+    assert!(check_version(Mariadb, "mysqld  Ver 8.4.2 for Linux (MySQL Community Server - GPL)").refuses(false));
+    assert!(!check_version(Mariadb, "mysqld (mysqld 10.11.19-MariaDB) starting as process 7").refuses(false));
 }
 
 #[test]
-fn a_replica_follows_an_older_or_equal_series_only() {
-    let outruns = |engine, primary: &str, replica: &str| {
-        Version::of(primary).zip(Version::of(replica)).is_some_and(|(primary, replica)| primary.outruns(replica, engine))
+fn replica_follows_only_an_older_or_equal_major_version() {
+    let newer = |engine, primary: &str, replica: &str| {
+        Version::of(primary).zip(Version::of(replica)).is_some_and(|(primary, replica)| primary.is_newer_major(replica, engine))
     };
-    assert!(outruns(Mysql, "9.7.0", "8.4.5") && outruns(Mariadb, "11.8.9", "11.4.13"));
-    assert!(!outruns(Mysql, "8.4.5", "9.7.0") && !outruns(Mysql, "8.4.5", "8.4.2") && !outruns(Postgres, "17.9", "17.2"));
+    assert!(newer(Mysql, "9.7.0", "8.4.5") && newer(Mariadb, "11.8.9", "11.4.13"));
+    assert!(!newer(Mysql, "8.4.5", "9.7.0") && !newer(Mysql, "8.4.5", "8.4.2") && !newer(Postgres, "17.9", "17.2"));
 }
 
 #[test]
-fn a_dump_is_read_by_a_later_series_and_never_by_an_earlier_one() {
+fn dump_loads_into_a_later_major_version_but_never_an_earlier_one() {
     let reads = |engine, member: &str, source: &str| {
         Version::of(member).zip(Version::of(source)).is_some_and(|(member, source)| member.reads_dump_of(source, engine))
     };
@@ -119,8 +119,8 @@ fn a_dump_is_read_by_a_later_series_and_never_by_an_earlier_one() {
 }
 
 #[test]
-fn mysql_servers_of_one_series_are_cloned_and_very_old_ones_only_by_their_equals() {
-    let clones = |own, source| Version::of(own).expect("own").clones(Version::of(source).expect("source"));
+fn mysql_clones_within_a_major_version_and_old_releases_need_an_exact_match() {
+    let clones = |own, source| Version::of(own).expect("own").can_clone(Version::of(source).expect("source"));
     assert!(clones("8.4.5", "8.4.2") && clones("8.0.33", "8.0.33"));
     assert!(!clones("9.7.0", "8.4.5") && !clones("8.0.40", "8.0.33"));
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
-pub(crate) const CODES: &str = "\
+pub(crate) const EXIT_CODES: &str = "\
 Exit codes:
   0  success
   1  the cluster refused, or the change was rolled back
@@ -25,7 +25,7 @@ On Kubernetes, link this binary into your PATH as `kubectl-regent`, then run `ku
 
 /// Inspect and manage a Regent cluster through any of its members.
 #[derive(Debug, Parser)]
-#[command(name = "regentctl", version, after_help = format!("{CODES}{HELP}"))]
+#[command(name = "regentctl", version, after_help = format!("{EXIT_CODES}{HELP}"))]
 pub(crate) struct Args {
     /// Connect to these members, trying each in turn: host:port[,host:port…]. Use https://host:port for TLS.
     #[arg(long, short, global = true, env = "REGENTCTL_ADDRESS", value_delimiter = ',', help_heading = "Connection")]
@@ -90,13 +90,13 @@ pub(crate) enum Command {
     #[command(after_help = "Examples:
   regentctl switchover --dry-run --wait 1s   # check for blockers
   regentctl switchover --to m2 --wait 10m")]
-    Switchover(Change),
+    Switchover(PromoteArgs),
     /// Promote a replica and wait for the result. Without --allow-data-loss this is a switchover.
     #[command(after_help = "Examples:
   regentctl failover --to m2 --allow-data-loss --dry-run")]
     Failover {
         #[command(flatten)]
-        change: Change,
+        change: PromoteArgs,
         /// Promote a member even if it may lack acknowledged writes.
         #[arg(long)]
         allow_data_loss: bool,
@@ -111,7 +111,7 @@ pub(crate) enum Command {
   regentctl cutover --when-possible")]
     TakeOver {
         #[command(flatten)]
-        change: Change,
+        change: PromoteArgs,
         /// Declare the source permanently lost and accept the loss of unreplicated transactions.
         #[arg(long)]
         lost: bool,
@@ -264,7 +264,7 @@ pub(crate) enum Command {
 }
 
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Change {
+pub(crate) struct PromoteArgs {
     /// Promote this member (name or ID) instead of the best candidate.
     #[arg(long)]
     pub(crate) to: Option<String>,
@@ -313,18 +313,18 @@ pub(crate) enum PasswordsCommand {
     /// Rotate the passwords of Regent's own accounts without downtime.
     ///
     /// The command writes each new password above the current one. The accounts change once all members have the new passwords.
-    Rotate(NewPasswords),
+    Rotate(RotatePasswords),
     /// Change a user account's password. The old one stays valid for a grace period, even across failovers.
     ///
     /// With PostgreSQL the login name changes too: app and app_2 alternate and act as the same role. For a Database resource,
     /// run: kubectl annotate database NAME regent.dev/new-passwords=24h
     #[command(after_help = "Examples:
   regentctl passwords change app --file new-password --keep 7d")]
-    Change(AccountPassword),
+    Change(PasswordArgs),
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct AccountPassword {
+pub(crate) struct PasswordArgs {
     /// Change this account, for example app.
     pub(crate) account: String,
     /// Write the new password to this file before changing anything. If the file already holds a password, use that one.
@@ -342,7 +342,7 @@ pub(crate) struct AccountPassword {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct NewPasswords {
+pub(crate) struct RotatePasswords {
     /// Update this password file (admin_password_file or replication_password_file). Repeat for each file.
     #[arg(long, required_unless_present = "secret", conflicts_with = "secret")]
     pub(crate) file: Vec<PathBuf>,
@@ -368,11 +368,11 @@ pub(crate) enum CertsCommand {
     ///
     /// Each call performs the next step or reports what it is waiting for. You can interrupt and repeat it at any time.
     /// Afterwards, clients and members that have only the old CA or a certificate issued by it cannot connect.
-    Rotate(Rotation),
+    Rotate(RotateCa),
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Rotation {
+pub(crate) struct RotateCa {
     /// Update this directory, which `regent certs` created. It must contain the CA's private key.
     #[arg(long, required_unless_present = "secret", conflicts_with = "secret")]
     pub(crate) dir: Option<PathBuf>,
@@ -507,8 +507,8 @@ pub(crate) enum Output {
 
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let text = if text.bytes().all(|byte| byte.is_ascii_digit()) { format!("{text}s") } else { text.to_owned() };
-    let wrong = || format!("'{text}' is not a positive duration: write 500ms or 5s");
-    regent_sys::duration::parse(&text).filter(|duration| !duration.is_zero()).ok_or_else(wrong)
+    let invalid = || format!("'{text}' is not a positive duration: write 500ms or 5s");
+    regent_sys::duration::parse(&text).filter(|duration| !duration.is_zero()).ok_or_else(invalid)
 }
 
 #[cfg(test)]
@@ -544,11 +544,11 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_dry_run_is_not_done_in_its_place() {
-        let read = |wish: &str| Args::try_parse_from(["regentctl", "restore", wish, "--dry-run", "--yes"]).map(drop);
-        assert!(read("--latest").is_ok());
-        for wish in ["--done", "--undo"] {
-            assert_eq!(read(wish).map_err(|error| error.kind()), Err(clap::error::ErrorKind::ArgumentConflict), "{wish}");
+    fn restore_done_and_undo_reject_dry_run() {
+        let parse = |flag: &str| Args::try_parse_from(["regentctl", "restore", flag, "--dry-run", "--yes"]).map(drop);
+        assert!(parse("--latest").is_ok());
+        for flag in ["--done", "--undo"] {
+            assert_eq!(parse(flag).map_err(|error| error.kind()), Err(clap::error::ErrorKind::ArgumentConflict), "{flag}");
         }
     }
 }

@@ -56,10 +56,10 @@ pub(crate) async fn log(client: &Client, selection: &Selection, output: Output) 
 }
 
 pub(crate) async fn report(client: &Client, args: &ReportArgs, output: Output) -> Result<(), Failure> {
-    let (selection, period, asked_ms) = (&args.selection, args.selection.period()?, now_ms());
+    let (selection, period, requested_ms) = (&args.selection, args.selection.period()?, now_ms());
     let restore_ms = args.restore_target.as_millis().try_into().unwrap_or(u64::MAX);
     let targets = Targets { restore_ms, backup_percent: args.backup_target };
-    let report = selection.collect(client, period.start).await?.report(period, asked_ms, targets);
+    let report = selection.collect(client, period.start).await?.report(period, requested_ms, targets);
     crate::print(output, &report, || selection.format(REPORT_COLUMNS, &report.rows()))
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use regent_client::Method;
 use regent_core::Reason;
-use regent_core::backup::{BackupStatus, maker};
+use regent_core::backup::{BackupStatus, backup_member};
 use regent_core::message::ServerStatus;
 use regent_core::view::{ClusterView, MemberView};
 use serde_json::{Value, json};
@@ -15,42 +15,41 @@ use crate::client::Client;
 use crate::failure::Failure;
 use crate::tables;
 
-/// An archive process that has told nothing for so long beyond its interval does not run.
-const SILENT: SignedDuration = SignedDuration::from_secs(60);
+/// An archiver counts as stopped if its report is overdue by this much.
+const REPORT_GRACE: SignedDuration = SignedDuration::from_secs(60);
 
-/// Nobody waits longer for a line below a list.
-const GLANCE: Duration = Duration::from_millis(500);
+/// How long `regentctl list` waits for the backup summary.
+const SUMMARY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// `regentctl backup …`
 pub(crate) async fn run(client: &Client, command: &BackupCommand, output: Output) -> Result<(), Failure> {
     let view = client.cluster().await?;
     match command {
         BackupCommand::List => {
-            let status = told(client, &view).await?;
-            let dumps = if status.dumps.is_empty() { String::new() } else { tables::bases(&status.dumps, true) };
-            let tables = tables::bases(&status.bases, false) + &dumps;
+            let status = fetch_status(client, &view).await?;
+            let dumps = if status.dumps.is_empty() { String::new() } else { tables::backups(&status.dumps, true) };
+            let tables = tables::backups(&status.bases, false) + &dumps;
             crate::print(
                 output,
                 &json!({ "bases": status.bases, "dumps": status.dumps, "window": status.window, "restorable_ms": status.restorable_ms }),
-                || format!("{tables}{}\n{}", window(&status), headline(&status, Timestamp::now())),
+                || format!("{tables}{}\n{}", format_window(&status), headline(&status, Timestamp::now())),
             )
         }
         BackupCommand::Status => {
-            let status = told(client, &view).await?;
+            let status = fetch_status(client, &view).await?;
             crate::print(output, &status, || headline(&status, Timestamp::now()))?;
-            let good = trouble(&status, Timestamp::now()).is_none() && status.restorable_ms.is_some();
-            good.then_some(()).ok_or_else(|| Failure::Refused("the backups need attention: see above".to_owned()))
+            let is_healthy = problem(&status, Timestamp::now()).is_none() && status.restorable_ms.is_some();
+            is_healthy.then_some(()).ok_or_else(|| Failure::Refused("the backups need attention: see above".to_owned()))
         }
         BackupCommand::Now { member } => {
-            let by = match member {
+            let target = match member {
                 Some(member) => Some(crate::member::find(&view, member)?),
-                None => maker(&view).and_then(|id| view.members.iter().find(|member| member.id == id)),
+                None => backup_member(&view).and_then(|id| view.members.iter().find(|member| member.id == id)),
             };
-            let by = by.ok_or_else(|| Failure::Refused("no member can take a backup".to_owned()))?;
+            let target = target.ok_or_else(|| Failure::Refused("no member can take a backup".to_owned()))?;
             let witnesses = view.members.iter().filter(|other| member.is_none() && other.server == ServerStatus::Witness);
-            let (by, answer) = start(client, by, witnesses).await?;
-            crate::print(output, &answer, || {
-                format!("{} is taking a backup: `regentctl backup list` shows it when it is complete", by.name)
+            let (target, reply) = start(client, target, witnesses).await?;
+            crate::print(output, &reply, || {
+                format!("{} is taking a backup: `regentctl backup list` shows it when it is complete", target.name)
             })
         }
     }
@@ -62,36 +61,37 @@ async fn start<'v>(
     first: &'v MemberView,
     mut witnesses: impl Iterator<Item = &'v MemberView>,
 ) -> Result<(&'v MemberView, Value), Failure> {
-    let mut by = first;
+    let mut target = first;
     loop {
-        match client.to(&[&by.api_address]).change(Method::POST, "/backups", &json!({})).await {
-            Err(refusal) if Reason::WrongMember.is_in(&refusal.to_string()) => by = witnesses.next().ok_or(refusal)?,
-            answer => return Ok((by, answer?)),
+        match client.for_members(&[&target.api_address]).change(Method::POST, "/backups", &json!({})).await {
+            Err(refusal) if Reason::WrongMember.is_in(&refusal.to_string()) => target = witnesses.next().ok_or(refusal)?,
+            reply => return Ok((target, reply?)),
         }
     }
 }
 
-/// What the primary's archive process tells.
-async fn told(client: &Client, view: &ClusterView) -> Result<BackupStatus, Failure> {
+/// Fetches the status of the primary's archiver.
+async fn fetch_status(client: &Client, view: &ClusterView) -> Result<BackupStatus, Failure> {
     let primary = view.members.iter().find(|member: &&MemberView| Some(member.id) == view.primary);
     let primary = primary.ok_or_else(|| Failure::Refused(format!("no writable primary: {}", view.status)))?;
-    // Whoever was asked may be the primary, and its address in the cluster may mean nothing here.
+    // Try the connected member first: it may be the primary, whose advertised address may be unreachable from here.
     if let Ok(status) = client.get::<BackupStatus>("/backups").await
         && (status.member == primary.name || status.member.is_empty() && status.archives)
     {
         return Ok(status);
     }
-    client.to(&[&primary.api_address]).get("/backups").await
+    client.for_members(&[&primary.api_address]).get("/backups").await
 }
 
-/// A line about the backups for the list of members; none where there are none, or whoever was asked is not the primary.
-pub(crate) async fn line(client: &Client) -> Option<String> {
-    let status = tokio::time::timeout(GLANCE, client.get::<BackupStatus>("/backups")).await.ok()?.ok()?;
+/// The backup line of `regentctl list`. `None` without backups, or if the connected member is not the primary.
+pub(crate) async fn summary_line(client: &Client) -> Option<String> {
+    let status = tokio::time::timeout(SUMMARY_TIMEOUT, client.get::<BackupStatus>("/backups")).await.ok()?.ok()?;
     status.archives.then(|| headline(&status, Timestamp::now()))
 }
 
 fn headline(status: &BackupStatus, now: Timestamp) -> String {
-    let ago = |ms: u64| Timestamp::from_millisecond(i64::try_from(ms).unwrap_or(0)).ok().map(|at| age(now.duration_since(at)));
+    let ago =
+        |ms: u64| Timestamp::from_millisecond(i64::try_from(ms).unwrap_or(0)).ok().map(|at| format_age(now.duration_since(at)));
     let has_failed = status.drill.as_ref().is_some_and(|drill| !drill.error.is_empty());
     let restorable = status.restorable_ms.and_then(ago).map_or_else(
         || "nothing can be restored yet".to_owned(),
@@ -100,8 +100,8 @@ fn headline(status: &BackupStatus, now: Timestamp) -> String {
     let base = status.newest().and_then(|base| ago(base.at_ms)).map(|age| format!("newest base backup {age} ago"));
     let gaps = status.gaps;
     let gaps = (gaps > 0).then(|| format!("{gaps} {}", if gaps == 1 { "gap" } else { "gaps" }));
-    let kept = status.kept.then(|| "the replaced data are kept until `regentctl restore --done`".to_owned());
-    let doing = Some(status.doing.clone()).filter(|doing| !doing.is_empty());
+    let retained = status.kept.then(|| "the replaced data are kept until `regentctl restore --done`".to_owned());
+    let activity = Some(status.doing.clone()).filter(|activity| !activity.is_empty());
     let drill = match &status.drill {
         None => base.as_ref().map(|_| "no restore drill yet".to_owned()),
         Some(drill) if drill.error.is_empty() => {
@@ -120,39 +120,40 @@ fn headline(status: &BackupStatus, now: Timestamp) -> String {
         scrub,
         dump,
         Some(tables::bytes(status.stored_bytes)),
-        doing,
-        kept,
-        trouble(status, now),
+        activity,
+        retained,
+        problem(status, now),
     ];
     format!("backups: {}", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
 }
 
-/// What a person should mend.
-fn trouble(status: &BackupStatus, now: Timestamp) -> Option<String> {
-    let told = Timestamp::from_millisecond(i64::try_from(status.at_ms).unwrap_or(0)).unwrap_or(Timestamp::UNIX_EPOCH);
-    let silent = now.duration_since(told);
-    if silent.as_secs().saturating_sub_unsigned(status.interval_s) > SILENT.as_secs() {
-        return Some(format!("NO REPORT for {}: `regent archive` is not running on the primary", age(silent)));
+/// A problem that needs an operator's attention.
+fn problem(status: &BackupStatus, now: Timestamp) -> Option<String> {
+    let reported_at = Timestamp::from_millisecond(i64::try_from(status.at_ms).unwrap_or(0)).unwrap_or(Timestamp::UNIX_EPOCH);
+    let report_age = now.duration_since(reported_at);
+    if report_age.as_secs().saturating_sub_unsigned(status.interval_s) > REPORT_GRACE.as_secs() {
+        return Some(format!("NO REPORT for {}: `regent archive` is not running on the primary", format_age(report_age)));
     }
     if !status.archives && status.trouble.is_empty() {
         return Some("the WAL or binlog is not archived yet".to_owned());
     }
-    Some(status.trouble.clone()).filter(|trouble| !trouble.is_empty())
+    Some(status.trouble.clone()).filter(|error| !error.is_empty())
 }
 
-fn window(status: &BackupStatus) -> String {
-    let instant = |second: u64| Timestamp::from_second(i64::try_from(second).unwrap_or(0)).unwrap_or(Timestamp::UNIX_EPOCH);
-    // Inwards: whatever is printed can be asked for. Of a base alone a refusal names the exact instant.
+fn format_window(status: &BackupStatus) -> String {
+    let time = |second: u64| Timestamp::from_second(i64::try_from(second).unwrap_or(0)).unwrap_or(Timestamp::UNIX_EPOCH);
+    // Round inwards, so that every printed time is a valid recovery target. For a base backup without WAL or binlog, a refused
+    // restore reports the exact time.
     let spans = status.window.iter().map(|(from, to)| match (from / 1000 + 1, to / 1000) {
-        (from, to) if from < to => format!("  {} to {}, to any second", instant(from), instant(to)),
-        (_, at) => format!("  about {}", instant(at)),
+        (from, to) if from < to => format!("  {} to {}, to any second", time(from), time(to)),
+        (_, at) => format!("  about {}", time(at)),
     });
     let spans: Vec<String> = spans.collect();
     if spans.is_empty() { "Nothing can be restored yet.".to_owned() } else { format!("Can be restored:\n{}", spans.join("\n")) }
 }
 
 /// `4 s`, `12 min`, `5 h`, `3 days`.
-pub(crate) fn age(age: SignedDuration) -> String {
+pub(crate) fn format_age(age: SignedDuration) -> String {
     match age.as_secs().max(0) {
         seconds @ 0..=119 => format!("{seconds} s"),
         seconds @ 120..=7199 => format!("{} min", seconds / 60),
@@ -168,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_line_says_how_old_the_newest_restorable_instant_is_and_what_is_wrong() {
+    fn headline_shows_age_of_latest_recovery_point_and_problems() {
         let now = Timestamp::from_second(1_000_000).expect("an instant");
         let base = BaseStatus { at_ms: 982_000_000, ..BaseStatus::default() };
         let mut status = BackupStatus {
@@ -184,9 +185,13 @@ mod tests {
             headline(&status, now),
             "backups: restorable up to 4 s ago, newest base backup 5 h ago, no restore drill yet, 3.0 GB"
         );
-        assert!(window(&status).ends_with("1970-01-12T08:46:41Z to 1970-01-12T13:46:36Z, to any second"), "{}", window(&status));
+        assert!(
+            format_window(&status).ends_with("1970-01-12T08:46:41Z to 1970-01-12T13:46:36Z, to any second"),
+            "{}",
+            format_window(&status)
+        );
         status.at_ms = 999_000_000;
         assert!(headline(&status, now).contains("NO REPORT for 16 min"));
-        assert!(trouble(&BackupStatus { at_ms: 999_999_000, ..BackupStatus::default() }, now).is_some());
+        assert!(problem(&BackupStatus { at_ms: 999_999_000, ..BackupStatus::default() }, now).is_some());
     }
 }

@@ -9,12 +9,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use regent_certs::{CertsError, cas};
+use regent_certs::{CertsError, parse_cas};
 use regent_core::view::{ClusterView, MemberView};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::args::{CertsCommand, Output, Rotation};
+use crate::args::{CertsCommand, Output, RotateCa};
 use crate::change::confirm;
 use crate::client::Client;
 use crate::failure::Failure;
@@ -22,12 +22,10 @@ use crate::secret::Secret;
 use crate::tables;
 use crate::terminal;
 
-/// Between two looks at the members.
-const LOOK: Duration = Duration::from_secs(1);
-/// A member that has told nothing for so long is away, ms.
-const SILENT_MS: u64 = 30_000;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A member whose last report is older than this is unreachable.
+const REPORT_AGE_MAX_MS: u64 = 30_000;
 
-/// One of the commands; the list without one.
 pub(crate) async fn run(client: &Client, command: Option<&CertsCommand>, output: Output) -> Result<(), Failure> {
     match command {
         None | Some(CertsCommand::List) => {
@@ -38,81 +36,80 @@ pub(crate) async fn run(client: &Client, command: Option<&CertsCommand>, output:
         }
         Some(CertsCommand::DatabaseCa) => crate::database_ca::print(client, output).await,
         Some(CertsCommand::Rotate(rotation)) => {
-            Change { client, rotation, output, place: CaLocation::open(rotation)? }.run().await
+            CaRotation { client, args: rotation, output, location: CaLocation::open(rotation)? }.run().await
         }
     }
 }
 
 /// Where the CA and its key are kept.
 enum CaLocation {
-    /// A directory that `regent certs` has made.
+    /// A directory created by `regent certs`.
     Directory(PathBuf),
-    /// The cluster's Secret, on its way.
+    /// The cluster's Secret, read from stdin and written to stdout.
     Secret(Box<Secret>),
 }
 
-/// What is to be done next.
 #[derive(Debug, PartialEq, Eq)]
-enum Next {
-    /// Nothing is under way: a new CA can be made.
+enum NextStep {
+    /// No rotation is in progress, so a new CA can be created.
     Begin,
-    /// All have the new one: the old one may go.
+    /// All members use the new CA, so the old one can be removed.
     End,
-    /// Some are not so far, in words.
+    /// Some members are not ready, for these reasons.
     Wait(Vec<String>),
 }
 
-struct Change<'a> {
+struct CaRotation<'a> {
     client: &'a Client,
-    rotation: &'a Rotation,
+    args: &'a RotateCa,
     output: Output,
-    place: CaLocation,
+    location: CaLocation,
 }
 
-/// What the members' own words say. `own`: the keys of the CAs that are kept, the newest first.
-fn next(own: &[String], view: &ClusterView, without: &[String]) -> Next {
-    let counts = |member: &&MemberView| !without.iter().any(|name| *name == member.name || *name == member.id.to_string());
-    let lacks: Vec<String> = view.members.iter().filter(counts).filter_map(|member| lack(own, member)).collect();
-    match (lacks.is_empty(), own.len()) {
-        (false, _) => Next::Wait(lacks),
-        (true, 1) => Next::Begin,
-        (true, _) => Next::End,
+/// Derives the next step from the members' reports. `ca_keys` identifies the stored CAs, newest first.
+fn next_step(ca_keys: &[String], view: &ClusterView, without: &[String]) -> NextStep {
+    let is_included = |member: &&MemberView| !without.iter().any(|name| *name == member.name || *name == member.id.to_string());
+    let blockers: Vec<String> = view.members.iter().filter(is_included).filter_map(|member| blocker(ca_keys, member)).collect();
+    match (blockers.is_empty(), ca_keys.len()) {
+        (false, _) => NextStep::Wait(blockers),
+        (true, 1) => NextStep::Begin,
+        (true, _) => NextStep::End,
     }
 }
 
-/// What this member lacks of the present step.
-fn lack(own: &[String], member: &MemberView) -> Option<String> {
-    let (name, newest) = (&member.name, own.first()?);
-    let silent = member.age_ms.is_none_or(|age| age > SILENT_MS);
-    let why = match &member.certificate {
-        _ if silent => "is unreachable: start it, or pass --without and give it the new files before it starts".to_owned(),
+/// Why `member` has not completed the current step.
+fn blocker(ca_keys: &[String], member: &MemberView) -> Option<String> {
+    let (name, newest) = (&member.name, ca_keys.first()?);
+    let is_unreachable = member.age_ms.is_none_or(|age| age > REPORT_AGE_MAX_MS);
+    let reason = match &member.certificate {
+        _ if is_unreachable => {
+            "is unreachable: start it, or pass --without and give it the new files before it starts".to_owned()
+        }
         None => "has an agent that cannot load a new CA without a restart: upgrade it first".to_owned(),
-        Some(has) if has.signed_by != *newest => format!("presents a certificate of CA {}, not of {newest}", has.signed_by),
-        Some(has) if !has.believes.contains(newest) => format!("does not trust CA {newest}"),
-        Some(has) if own.len() == 1 && has.believes.len() > 1 => {
-            let old: Vec<&str> = has.believes.iter().filter(|key| *key != newest).map(String::as_str).collect();
+        Some(cert) if cert.signed_by != *newest => format!("presents a certificate of CA {}, not of {newest}", cert.signed_by),
+        Some(cert) if !cert.believes.contains(newest) => format!("does not trust CA {newest}"),
+        Some(cert) if ca_keys.len() == 1 && cert.believes.len() > 1 => {
+            let old: Vec<&str> = cert.believes.iter().filter(|key| *key != newest).map(String::as_str).collect();
             format!("still trusts the old CA {}", old.join(", "))
         }
         Some(_) => return None,
     };
-    Some(format!("{name} {why}"))
+    Some(format!("{name} {reason}"))
 }
 
-fn failed(error: CertsError) -> Failure {
+fn usage_error(error: CertsError) -> Failure {
     Failure::Usage(error.to_string())
 }
 
-// === impl CaLocation ===
-
 impl CaLocation {
-    fn open(rotation: &Rotation) -> Result<Self, Failure> {
-        match &rotation.dir {
+    fn open(args: &RotateCa) -> Result<Self, Failure> {
+        match &args.dir {
             Some(dir) => Ok(Self::Directory(dir.clone())),
-            None => Ok(Self::Secret(Box::new(Secret::read()?))),
+            None => Ok(Self::Secret(Box::new(Secret::from_stdin()?))),
         }
     }
 
-    /// The keys of the CAs that are believed, the newest first.
+    /// The keys of the trusted CAs, newest first.
     fn keys(&self) -> Result<Vec<String>, Failure> {
         let text = match self {
             Self::Directory(dir) => {
@@ -123,7 +120,7 @@ impl CaLocation {
             Self::Secret(secret) => secret.get("ca.crt")?,
         };
         let mut keys: Vec<String> = Vec::new();
-        for ca in cas(&text).map_err(failed)? {
+        for ca in parse_cas(&text).map_err(usage_error)? {
             if !keys.contains(&ca.key) {
                 keys.push(ca.key);
             }
@@ -133,37 +130,37 @@ impl CaLocation {
 
     fn begin(&mut self) -> Result<(), Failure> {
         match self {
-            Self::Directory(dir) => regent_certs::begin(dir).map_err(failed),
+            Self::Directory(dir) => regent_certs::begin_rotation(dir).map_err(usage_error),
             Self::Secret(secret) => {
-                let made = regent_certs::new_ca(&secret.get("ca.crt")?, &secret.get("ca.key")?).map_err(failed)?;
-                secret.set("ca.crt", &made.ca);
-                secret.set("ca.key", &made.key);
+                let created = regent_certs::new_ca(&secret.get("ca.crt")?, &secret.get("ca.key")?).map_err(usage_error)?;
+                secret.set("ca.crt", &created.ca);
+                secret.set("ca.key", &created.key);
                 secret.write()
             }
         }
     }
 
-    /// Certificates that an interrupted call did not come to.
+    /// Reissues the certificates that an interrupted call left out.
     fn renew(&self) -> Result<(), Failure> {
         match self {
-            Self::Directory(dir) => regent_certs::renew(dir).map(drop).map_err(failed),
+            Self::Directory(dir) => regent_certs::renew(dir).map(drop).map_err(usage_error),
             Self::Secret(_) => Ok(()),
         }
     }
 
     fn end(&mut self) -> Result<(), Failure> {
         match self {
-            Self::Directory(dir) => regent_certs::end(dir).map_err(failed),
+            Self::Directory(dir) => regent_certs::finish_rotation(dir).map_err(usage_error),
             Self::Secret(secret) => {
-                let new = regent_certs::drop_old(&secret.get("ca.crt")?).map_err(failed)?;
+                let new = regent_certs::drop_old(&secret.get("ca.crt")?).map_err(usage_error)?;
                 secret.set("ca.crt", &new);
                 secret.write()
             }
         }
     }
 
-    /// How the members come to what was changed.
-    fn way(&self, files: &str) -> String {
+    /// Explains how the changed files reach the members.
+    fn delivery_hint(&self, files: &str) -> String {
         match self {
             Self::Directory(dir) => {
                 format!("copy {files} from {} to each member: agents load them within seconds", dir.display())
@@ -173,74 +170,72 @@ impl CaLocation {
     }
 }
 
-// === impl Change ===
-
-impl Change<'_> {
+impl CaRotation<'_> {
     async fn run(mut self) -> Result<(), Failure> {
-        let until = Instant::now() + self.rotation.wait.unwrap_or_default();
-        // Whoever waits for the end of a change wants no second one.
-        let mut ends = false;
+        let deadline = Instant::now() + self.args.wait.unwrap_or_default();
+        // Prevents a second rotation from starting after the wait for the first one.
+        let mut is_finishing = false;
         loop {
             let view = self.client.cluster().await?;
-            let own = self.place.keys()?;
-            match next(&own, &view, &self.rotation.without) {
-                Next::Begin if ends => {
-                    return self.say("done", &format!("all members trust only CA {}", own.join(", ")));
+            let ca_keys = self.location.keys()?;
+            match next_step(&ca_keys, &view, &self.args.without) {
+                NextStep::Begin if is_finishing => {
+                    return self.report("done", &format!("all members trust only CA {}", ca_keys.join(", ")));
                 }
-                Next::Begin => {
-                    if self.rotation.dry_run {
-                        return self.say("begin", "would create a new CA, trusted alongside the old one");
+                NextStep::Begin => {
+                    if self.args.dry_run {
+                        return self.report("begin", "would create a new CA, trusted alongside the old one");
                     }
                     confirm(
-                        self.rotation.yes,
+                        self.args.yes,
                         &format!("Replace the CA of {}? It takes two steps and causes no downtime.", view.name),
                     )?;
-                    self.place.begin()?;
-                    self.place.renew()?;
-                    let way = self.place.way("ca.pem and its own m<ID>.pem and m<ID>.key");
-                    self.say(
+                    self.location.begin()?;
+                    self.location.renew()?;
+                    let hint = self.location.delivery_hint("ca.pem and its own m<ID>.pem and m<ID>.key");
+                    self.report(
                         "begun",
-                        &format!("a new CA is trusted alongside the old one; {way}, in any order; then run this command again"),
+                        &format!("a new CA is trusted alongside the old one; {hint}, in any order; then run this command again"),
                     )?;
                 }
-                Next::End => {
-                    if self.rotation.dry_run {
-                        return self.say("end", "would drop the old CA: all members have the new one");
+                NextStep::End => {
+                    if self.args.dry_run {
+                        return self.report("end", "would drop the old CA: all members have the new one");
                     }
-                    self.place.end()?;
-                    ends = true;
-                    let way = self.place.way("ca.pem");
-                    self.say(
+                    self.location.end()?;
+                    is_finishing = true;
+                    let hint = self.location.delivery_hint("ca.pem");
+                    self.report(
                         "ended",
-                        &format!("the old CA is dropped; {way}; 'regentctl certs' shows which members still trust it"),
+                        &format!("the old CA is dropped; {hint}; 'regentctl certs' shows which members still trust it"),
                     )?;
                 }
-                Next::Wait(lacks) => {
-                    ends |= own.len() == 1;
-                    if !self.rotation.dry_run && own.len() > 1 {
-                        self.place.renew()?;
+                NextStep::Wait(blockers) => {
+                    is_finishing |= ca_keys.len() == 1;
+                    if !self.args.dry_run && ca_keys.len() > 1 {
+                        self.location.renew()?;
                     }
-                    if self.rotation.dry_run || Instant::now() >= until {
-                        let way = self.place.way("ca.pem and its own m<ID>.pem and m<ID>.key");
-                        return Err(Failure::Refused(format!("not yet: {}; {way}", lacks.join("; "))));
+                    if self.args.dry_run || Instant::now() >= deadline {
+                        let hint = self.location.delivery_hint("ca.pem and its own m<ID>.pem and m<ID>.key");
+                        return Err(Failure::Refused(format!("not yet: {}; {hint}", blockers.join("; "))));
                     }
-                    sleep(LOOK).await;
+                    sleep(POLL_INTERVAL).await;
                     continue;
                 }
             }
-            // A changed Secret counts once somebody has put it back.
-            if self.rotation.wait.is_none() || matches!(self.place, CaLocation::Secret(_)) {
+            // A changed Secret takes effect only after the user has applied it.
+            if self.args.wait.is_none() || matches!(self.location, CaLocation::Secret(_)) {
                 return Ok(());
             }
         }
     }
 
-    fn say(&self, step: &str, words: &str) -> Result<(), Failure> {
-        if matches!(self.place, CaLocation::Secret(_)) {
-            terminal::note(&format!("regentctl: {words}"));
+    fn report(&self, step: &str, message: &str) -> Result<(), Failure> {
+        if matches!(self.location, CaLocation::Secret(_)) {
+            terminal::note(&format!("regentctl: {message}"));
             return Ok(());
         }
-        crate::print(self.output, &json!({ "step": step, "message": words }), || words.to_owned())
+        crate::print(self.output, &json!({ "step": step, "message": message }), || message.to_owned())
     }
 }
 
@@ -251,50 +246,51 @@ mod tests {
     use super::*;
 
     fn view(members: &[(&str, &str, &[&str])]) -> ClusterView {
-        let member = |(name, signed_by, believes): &(&str, &str, &[&str])| MemberView {
+        let member = |(name, signed_by, trusted): &(&str, &str, &[&str])| MemberView {
             name: (*name).to_owned(),
             age_ms: Some(10),
             certificate: Some(Box::new(CertificateView {
                 ends: 0,
                 signed_by: (*signed_by).to_owned(),
-                believes: believes.iter().map(|key| (*key).to_owned()).collect(),
+                believes: trusted.iter().map(|key| (*key).to_owned()).collect(),
             })),
             ..MemberView::default()
         };
         ClusterView { members: members.iter().map(member).collect(), ..ClusterView::default() }
     }
 
-    fn waits(next: &Next, words: &str) -> bool {
-        matches!(next, Next::Wait(lacks) if lacks.len() == 1 && lacks[0].contains(words))
+    fn waits_for(next: &NextStep, text: &str) -> bool {
+        matches!(next, NextStep::Wait(blockers) if blockers.len() == 1 && blockers[0].contains(text))
     }
 
     #[test]
-    fn the_old_ca_goes_only_when_every_member_shows_and_believes_the_new_one() {
+    fn old_ca_is_removed_only_when_all_members_present_and_trust_the_new_one() {
         let (old, both) = (["a".to_owned()], ["b".to_owned(), "a".to_owned()]);
-        let all = |one: &str, believes: &[&str]| next(&both, &view(&[("m1", "b", &["b", "a"]), ("m2", one, believes)]), &[]);
-        assert_eq!(next(&old, &view(&[("m1", "a", &["a"])]), &[]), Next::Begin);
-        assert!(waits(&all("a", &["a"]), "m2 presents a certificate of CA a"));
-        assert!(waits(&all("a", &["b", "a"]), "m2 presents"));
-        assert!(waits(&all("b", &["a"]), "m2 does not trust"));
-        assert_eq!(all("b", &["b", "a"]), Next::End);
+        let step =
+            |issuer: &str, trusted: &[&str]| next_step(&both, &view(&[("m1", "b", &["b", "a"]), ("m2", issuer, trusted)]), &[]);
+        assert_eq!(next_step(&old, &view(&[("m1", "a", &["a"])]), &[]), NextStep::Begin);
+        assert!(waits_for(&step("a", &["a"]), "m2 presents a certificate of CA a"));
+        assert!(waits_for(&step("a", &["b", "a"]), "m2 presents"));
+        assert!(waits_for(&step("b", &["a"]), "m2 does not trust"));
+        assert_eq!(step("b", &["b", "a"]), NextStep::End);
     }
 
     #[test]
-    fn no_second_change_begins_while_somebody_believes_the_old_ca() {
+    fn no_rotation_starts_while_a_member_trusts_the_old_ca() {
         let new = ["b".to_owned()];
         let members = view(&[("m1", "b", &["b"]), ("m2", "b", &["b", "a"])]);
-        assert!(waits(&next(&new, &members, &[]), "m2 still trusts the old CA a"));
-        assert_eq!(next(&new, &members, &["m2".to_owned()]), Next::Begin);
+        assert!(waits_for(&next_step(&new, &members, &[]), "m2 still trusts the old CA a"));
+        assert_eq!(next_step(&new, &members, &["m2".to_owned()]), NextStep::Begin);
     }
 
     #[test]
-    fn a_silent_member_and_an_older_agent_hold_a_change_up_unless_they_are_left_out() {
+    fn unreachable_or_older_agent_blocks_rotation_unless_excluded() {
         let mut members = view(&[("m1", "a", &["a"]), ("m2", "a", &["a"])]);
         members.members[1].age_ms = None;
-        assert!(waits(&next(&["a".to_owned()], &members, &[]), "m2 is unreachable"));
+        assert!(waits_for(&next_step(&["a".to_owned()], &members, &[]), "m2 is unreachable"));
         members.members[1].age_ms = Some(5);
         members.members[1].certificate = None;
-        assert!(waits(&next(&["a".to_owned()], &members, &[]), "upgrade it first"));
-        assert_eq!(next(&["a".to_owned()], &members, &["m2".to_owned()]), Next::Begin);
+        assert!(waits_for(&next_step(&["a".to_owned()], &members, &[]), "upgrade it first"));
+        assert_eq!(next_step(&["a".to_owned()], &members, &["m2".to_owned()]), NextStep::Begin);
     }
 }

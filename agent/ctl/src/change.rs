@@ -5,134 +5,133 @@ use std::time::Duration;
 
 use regent_client::Method;
 use regent_core::requests::{ChangePrimary, Recover, Reinitialize};
-use regent_core::state::{AppointReason, HistoryEntry, Outcome};
+use regent_core::state::{HistoryEntry, Outcome, PromotionReason};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{EngineKind, MemberId, Reason};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::args::{Change, Output};
+use crate::args::{Output, PromoteArgs};
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::member::find;
-use crate::tables::{milliseconds, name, phases, word};
+use crate::tables::{milliseconds, name, phases, variant_name};
 use crate::terminal;
 
-/// What people call it, and its path: without that word nobody takes the writes from a server outside.
-const TAKE_OVER: (&str, &str) = ("take-over", "/switchover?take_over");
-/// An agent answers within this, if only that it goes on.
-const ANSWERED: Duration = Duration::from_secs(12);
-/// Time between two looks while a change is under way.
-const LOOK: Duration = Duration::from_millis(100);
+/// The operation's name and API path. Without `take_over`, no agent stops writes on a source server.
+const CUTOVER: (&str, &str) = ("take-over", "/switchover?take_over");
+/// An agent replies within this time, even if the change is still in progress.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(12);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Planned change of primary.
-pub(crate) async fn switchover(client: &Client, change: &Change, output: Output) -> Result<(), Failure> {
+pub(crate) async fn switchover(client: &Client, args: &PromoteArgs, output: Output) -> Result<(), Failure> {
     // Older agents ignore an unknown parameter, but refuse an unknown field.
-    let path = if change.dry_run { "/switchover?proxies" } else { "/switchover" };
-    appoint(client, ("switchover", path), change, &hand_over(change, change.dry_run), output).await
+    let path = if args.dry_run { "/switchover?proxies" } else { "/switchover" };
+    promote(client, ("switchover", path), args, &switchover_body(args, args.dry_run), output).await
 }
 
-fn hand_over(change: &Change, dry_run: bool) -> Value {
-    json!(ChangePrimary { to: change.to.clone(), force: change.force, dry_run, ..ChangePrimary::default() })
+fn switchover_body(args: &PromoteArgs, dry_run: bool) -> Value {
+    json!(ChangePrimary { to: args.to.clone(), force: args.force, dry_run, ..ChangePrimary::default() })
 }
 
-fn fail_over(change: &Change, dry_run: bool, allow_data_loss: bool) -> Value {
-    json!(ChangePrimary { to: change.to.clone(), allow_data_loss, dry_run, ..ChangePrimary::default() })
+fn failover_body(args: &PromoteArgs, dry_run: bool, allow_data_loss: bool) -> Value {
+    json!(ChangePrimary { to: args.to.clone(), allow_data_loss, dry_run, ..ChangePrimary::default() })
 }
 
 /// Change of primary without the old one's help.
-pub(crate) async fn failover(client: &Client, change: &Change, allow_loss: bool, output: Output) -> Result<(), Failure> {
-    let body = fail_over(change, change.dry_run, allow_loss);
-    appoint(client, ("failover", "/failover"), change, &body, output).await
+pub(crate) async fn failover(client: &Client, args: &PromoteArgs, allow_loss: bool, output: Output) -> Result<(), Failure> {
+    let body = failover_body(args, args.dry_run, allow_loss);
+    promote(client, ("failover", "/failover"), args, &body, output).await
 }
 
-/// The cluster serves in the place of the server outside.
-pub(crate) async fn take_over(
+/// Promotes this cluster to replace its source server.
+pub(crate) async fn cutover(
     client: &Client,
-    change: &Change,
+    args: &PromoteArgs,
     (lost, when_possible): (bool, bool),
     output: Output,
 ) -> Result<(), Failure> {
     let view = client.cluster().await?;
-    let outside = view.members.iter().find(|member| member.id.is_outside());
-    let (is_site, outside) = (outside.is_some_and(|member| member.standing == "site"), outside.map(|member| member.name.clone()));
-    if !view.primary.is_some_and(MemberId::is_outside) {
-        return take_over_rows(&client.patient(ANSWERED), &view, change, (lost, when_possible), output).await;
+    let source = view.members.iter().find(|member| member.id.is_source());
+    let (is_site, source) = (source.is_some_and(|member| member.standing == "site"), source.map(|member| member.name.clone()));
+    if !view.primary.is_some_and(MemberId::is_source) {
+        return logical_cutover(&client.with_min_timeout(REPLY_TIMEOUT), &view, args, (lost, when_possible), output).await;
     }
     if lost {
-        let body = fail_over(change, change.dry_run, true);
-        return appoint(client, ("take-over", "/failover?take_over"), change, &body, output).await;
+        let body = failover_body(args, args.dry_run, true);
+        return promote(client, ("take-over", "/failover?take_over"), args, &body, output).await;
     }
     if when_possible {
-        confirm(change.yes, &format!("Cut over to {} as soon as all checks pass?", view.name))?;
-        until_possible(client, change).await?;
+        confirm(args.yes, &format!("Cut over to {} as soon as all checks pass?", view.name))?;
+        wait_until_ready(client, args).await?;
     }
-    // Whoever was asked before would be late now.
-    let asked = Change { yes: change.yes || when_possible, ..change.clone() };
-    appoint(client, TAKE_OVER, &asked, &hand_over(&asked, change.dry_run), output).await?;
-    if is_site && output == Output::Table && !change.dry_run {
+    // Do not prompt twice: a second prompt would delay the cutover.
+    let confirmed = PromoteArgs { yes: args.yes || when_possible, ..args.clone() };
+    promote(client, CUTOVER, &confirmed, &switchover_body(&confirmed, args.dry_run), output).await?;
+    if is_site && output == Output::Table && !args.dry_run {
         println!(
             "The other site no longer accepts writes. It replicates from this one if configured to: see 'regentctl list' there."
         );
         return Ok(());
     }
-    if output == Output::Table && !change.dry_run {
-        let outside = outside.unwrap_or_else(|| "the source server".to_owned());
-        let stays = match view.engine {
+    if output == Output::Table && !args.dry_run {
+        let source = source.unwrap_or_else(|| "the source server".to_owned());
+        let fence_note = match view.engine {
             Some(EngineKind::Mariadb) => {
                 "is fenced, but a restart resets `read_only`: add read_only = ON to its configuration file now"
             }
             _ => "is fenced and stays fenced",
         };
         println!(
-            "{outside} {stays}. Next: point clients to this cluster's routers, stop {outside} permanently, and remove \
+            "{source} {fence_note}. Next: point clients to this cluster's routers, stop {source} permanently, and remove \
              `move_in` from the configuration."
         );
     }
     Ok(())
 }
 
-/// The same for a cluster that follows by logical replication: it has a primary, which answers when it is over.
-async fn take_over_rows(
+/// Cutover with logical replication. The cluster already has a primary, which replies when the cutover has finished.
+async fn logical_cutover(
     client: &Client,
     view: &ClusterView,
-    change: &Change,
+    args: &PromoteArgs,
     (lost, when_possible): (bool, bool),
     output: Output,
 ) -> Result<(), Failure> {
-    if change.to.is_some() {
+    if args.to.is_some() {
         return Err(Failure::Refused("this cluster has a primary, and only it can take over: omit --to".to_owned()));
     }
-    let path = if lost { "/failover?take_over" } else { TAKE_OVER.1 };
-    if !change.dry_run && !change.yes && !when_possible {
-        // Nobody is asked about what cannot be done.
-        client.change(Method::POST, path, &fail_over(change, true, lost)).await?;
+    let path = if lost { "/failover?take_over" } else { CUTOVER.1 };
+    if !args.dry_run && !args.yes && !when_possible {
+        // Do a dry run first, to avoid prompting for a cutover that would be refused.
+        client.change(Method::POST, path, &failover_body(args, true, lost)).await?;
     }
-    if !change.dry_run {
+    if !args.dry_run {
         let loss = if lost { " Acknowledged writes may be lost." } else { "" };
-        confirm(change.yes, &format!("Cut over to {} from its source server?{loss}", view.name))?;
+        confirm(args.yes, &format!("Cut over to {} from its source server?{loss}", view.name))?;
     }
     if when_possible {
-        until_possible(client, change).await?;
+        wait_until_ready(client, args).await?;
     }
-    let done = client.change(Method::POST, path, &fail_over(change, change.dry_run, lost)).await?;
+    let reply = client.change(Method::POST, path, &failover_body(args, args.dry_run, lost)).await?;
     let next = ". Next: point clients to this cluster's routers, stop the source permanently, and remove `move_in` from the \
          configuration.";
-    crate::print(output, &done, || {
-        format!("{}{}", done["message"].as_str().unwrap_or_default(), if change.dry_run { "" } else { next })
+    crate::print(output, &reply, || {
+        format!("{}{}", reply["message"].as_str().unwrap_or_default(), if args.dry_run { "" } else { next })
     })
 }
 
-/// Until a dry run would succeed. Says what it waits for.
-async fn until_possible(client: &Client, change: &Change) -> Result<(), Failure> {
-    let (body, mut told) = (hand_over(change, true), String::new());
+/// Waits until a dry run succeeds, and prints each new blocker.
+async fn wait_until_ready(client: &Client, args: &PromoteArgs) -> Result<(), Failure> {
+    let (body, mut last_blocker) = (switchover_body(args, true), String::new());
     loop {
-        match client.change(Method::POST, TAKE_OVER.1, &body).await {
+        match client.change(Method::POST, CUTOVER.1, &body).await {
             Ok(_) => return Ok(()),
-            Err(Failure::Refused(why)) if !Reason::NotAStandby.is_in(&why) => {
-                if why != told {
-                    terminal::note(&format!("waiting: {why}"));
-                    told = why;
+            Err(Failure::Refused(blocker)) if !Reason::NotAStandby.is_in(&blocker) => {
+                if blocker != last_blocker {
+                    terminal::note(&format!("waiting: {blocker}"));
+                    last_blocker = blocker;
                 }
             }
             // The leader may be changing.
@@ -140,11 +139,11 @@ async fn until_possible(client: &Client, change: &Change) -> Result<(), Failure>
             Err(error) => return Err(error),
         }
         // It may take days.
-        sleep(LOOK * 5).await;
+        sleep(POLL_INTERVAL * 5).await;
     }
 }
 
-/// Automatic failover off or on.
+/// Disables or enables automatic failover.
 pub(crate) async fn pause(client: &Client, paused: bool, output: Output) -> Result<(), Failure> {
     let path = if paused { "/pause" } else { "/resume" };
     let value = client.change(Method::POST, path, &json!({})).await?;
@@ -152,20 +151,19 @@ pub(crate) async fn pause(client: &Client, paused: bool, output: Output) -> Resu
     crate::print(output, &value, || text.to_owned())
 }
 
-/// Copy the data of a replica anew.
-pub(crate) async fn reinit(client: &Client, member: &str, force: bool, yes: bool, output: Output) -> Result<(), Failure> {
+pub(crate) async fn reclone(client: &Client, member: &str, force: bool, yes: bool, output: Output) -> Result<(), Failure> {
     confirm(yes, &format!("Reclone {member}? Data that only this member holds will be lost."))?;
     let value =
         client.change(Method::POST, "/reinitialize", &json!(Reinitialize { member: Some(member.to_owned()), force })).await?;
     crate::print(output, &value, || format!("{member} is being recloned: see its progress with 'regentctl watch'"))
 }
 
-/// One member goes on without the others, which are lost for good.
+/// Recovers from quorum loss: `member` continues, and all others are declared permanently lost.
 pub(crate) async fn recover(client: &Client, member: &str, dry_run: bool, yes: bool, output: Output) -> Result<(), Failure> {
     let view = client.cluster().await?;
-    let left = find(&view, member)?.id;
-    let others: Vec<&MemberView> = view.members.iter().filter(|other| other.id != left).collect();
-    // By ids: a lost member and the one that stood for it have the same name.
+    let survivor = find(&view, member)?.id;
+    let others: Vec<&MemberView> = view.members.iter().filter(|other| other.id != survivor).collect();
+    // Use IDs, because a lost member and its replacement have the same name.
     let lost: Vec<String> = others.iter().map(|other| other.id.to_string()).collect();
     if !dry_run {
         let others = others.iter().map(|other| other.name.as_str()).collect::<Vec<_>>().join(", ");
@@ -174,7 +172,7 @@ pub(crate) async fn recover(client: &Client, member: &str, dry_run: bool, yes: b
             &format!("Are {others} permanently lost, never to be started again? Data that only they hold will be lost."),
         )?;
     }
-    let body = json!(Recover { member: left.to_string(), lost, dry_run });
+    let body = json!(Recover { member: survivor.to_string(), lost, dry_run });
     let value = client.change(Method::POST, "/recover", &body).await?;
     let next = "if it was not the primary, run 'regentctl failover --allow-data-loss'. Then start the others with empty directories \
          to rejoin them";
@@ -184,118 +182,125 @@ pub(crate) async fn recover(client: &Client, member: &str, dry_run: bool, yes: b
     })
 }
 
-/// `what` people call it, and its path.
-async fn appoint(
+/// Confirms and requests a promotion, and waits for its result. `action` names the operation in messages.
+async fn promote(
     client: &Client,
-    (what, path): (&str, &str),
-    change: &Change,
+    (action, path): (&str, &str),
+    args: &PromoteArgs,
     body: &Value,
     output: Output,
 ) -> Result<(), Failure> {
     let before = client.cluster().await?;
-    if change.dry_run {
-        let plan = send_when_ready(client, (what, path), body, &before, change.wait).await?;
+    if args.dry_run {
+        let plan = send_when_ready(client, (action, path), body, &before, args.wait).await?;
         let message = plan["message"].as_str().map_or_else(|| plan.to_string(), str::to_owned);
         return crate::print(output, &plan, || format!("{message}{}", crate::proxies::describe(&plan)));
     }
     let from = before.primary.map_or_else(|| "nobody".to_owned(), |primary| name(&before, primary));
-    let to = change.to.as_deref().unwrap_or("the best candidate");
+    let to = args.to.as_deref().unwrap_or("the best candidate");
     let loss = if body["allow_data_loss"] == true { " Acknowledged writes may be lost." } else { "" };
-    confirm(change.yes, &format!("{} of {} from {from} to {to}?{loss}", capital(what), before.name))?;
-    send_when_ready(client, (what, path), body, &before, change.wait).await?;
-    let (view, entry) = wait(client, what, &before, change.wait).await?;
-    let missed = missed(what, change, (&before, &view), &entry);
-    if missed.is_none() || output == Output::Json {
-        crate::print(output, &entry, || summary(what, &view, &entry))?;
+    confirm(args.yes, &format!("{} of {} from {from} to {to}?{loss}", capitalize(action), before.name))?;
+    send_when_ready(client, (action, path), body, &before, args.wait).await?;
+    let (view, entry) = wait_for_promotion(client, action, &before, args.wait).await?;
+    let mismatch = unexpected_outcome(action, args, (&before, &view), &entry);
+    if mismatch.is_none() || output == Output::Json {
+        crate::print(output, &entry, || summary(action, &view, &entry))?;
     }
-    missed.map_or(Ok(()), |why| Err(Failure::Refused(why)))
+    mismatch.map_or(Ok(()), |message| Err(Failure::Refused(message)))
 }
 
 /// Repeats the request while a replica catches up or a lock is held. Nothing is pending in between, so Ctrl-C cancels it.
 async fn send_when_ready(
     client: &Client,
-    (what, path): (&str, &str),
+    (action, path): (&str, &str),
     body: &Value,
     before: &ClusterView,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<Value, Failure> {
-    let (patient, began) = (client.patient(ANSWERED), Instant::now());
+    let (slow_client, started) = (client.with_min_timeout(REPLY_TIMEOUT), Instant::now());
     loop {
-        let blocker = match patient.change(Method::POST, path, body).await {
+        let blocker = match slow_client.change(Method::POST, path, body).await {
             Err(Failure::NotReady(blocker)) => blocker,
-            answer => return answer,
+            reply => return reply,
         };
-        if began.elapsed() >= limit {
+        if started.elapsed() >= timeout {
             return Err(Failure::Refused(format!(
-                "the {what} would stall writes: {blocker}. Nothing was changed. Remove the cause, or allow more time with --wait"
+                "the {action} would stall writes: {blocker}. Nothing was changed. Remove the cause, or allow more time with --wait"
             )));
         }
-        terminal::note(&format!("waiting for {} s, writes continue: {blocker}", began.elapsed().as_secs()));
-        sleep(LOOK).await;
+        terminal::note(&format!("waiting for {} s, writes continue: {blocker}", started.elapsed().as_secs()));
+        sleep(POLL_INTERVAL).await;
         if client.cluster().await?.epoch > before.epoch {
-            return Err(Failure::Refused(format!("the primary changed while the {what} waited: see 'regentctl list'")));
+            return Err(Failure::Refused(format!("the primary changed while the {action} waited: see 'regentctl list'")));
         }
     }
 }
 
-/// Why the change, though somebody serves, is not what was asked for.
-fn missed(what: &str, change: &Change, (before, view): (&ClusterView, &ClusterView), entry: &HistoryEntry) -> Option<String> {
-    let (serves, why) = (name(view, entry.member), reason(entry, view));
+/// An error message if the promotion succeeded, but was a rollback or chose another member than requested.
+fn unexpected_outcome(
+    action: &str,
+    args: &PromoteArgs,
+    (before, view): (&ClusterView, &ClusterView),
+    entry: &HistoryEntry,
+) -> Option<String> {
+    let (primary, reason) = (name(view, entry.member), outcome_reason(entry, view));
     let rolled_back = entry.former == Some(entry.member) || Some(entry.member) == before.primary;
     if rolled_back && before.primary.is_some() {
-        return Some(format!("the {what} was rolled back: {serves} is primary again; {why}"));
+        return Some(format!("the {action} was rolled back: {primary} is primary again; {reason}"));
     }
-    let to = change.to.as_deref()?;
+    let to = args.to.as_deref()?;
     let wanted = find(before, to).ok()?.id;
     (wanted != entry.member)
-        .then(|| format!("the {what} did not promote {to}: {serves} is primary in epoch {}; {why}", entry.epoch.0))
+        .then(|| format!("the {action} did not promote {to}: {primary} is primary in epoch {}; {reason}", entry.epoch.0))
 }
 
-/// Until an appointment that is newer than `before` has ended, or the request was given up.
-async fn wait(
+/// Waits until a promotion newer than `before` has completed, or the request was aborted.
+async fn wait_for_promotion(
     client: &Client,
-    what: &str,
+    action: &str,
     before: &ClusterView,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<(ClusterView, HistoryEntry), Failure> {
-    let end = Instant::now() + limit;
-    let mut under_way = false;
-    let mut last = String::from("no status received");
-    while Instant::now() < end {
+    let deadline = Instant::now() + timeout;
+    let mut in_progress = false;
+    let mut last_status = String::from("no status received");
+    while Instant::now() < deadline {
         // Members may be unreachable for a moment while roles change.
         if let Ok(view) = client.cluster().await {
-            let given_up = |entry: &HistoryEntry| entry.outcome == Outcome::GivenUp && !before.history.contains(entry);
-            let newest = view.history.iter().rev().find(|entry| entry.epoch > before.epoch || given_up(entry));
+            let is_aborted = |entry: &HistoryEntry| entry.outcome == Outcome::GivenUp && !before.history.contains(entry);
+            let newest = view.history.iter().rev().find(|entry| entry.epoch > before.epoch || is_aborted(entry));
             match newest {
                 Some(entry) if entry.outcome == Outcome::Served => return Ok((view.clone(), entry.clone())),
                 Some(entry) if entry.outcome == Outcome::GivenUp => {
-                    return Err(Failure::Refused(format!("the {what} was aborted: {}", reason(entry, &view))));
+                    return Err(Failure::Refused(format!("the {action} was aborted: {}", outcome_reason(entry, &view))));
                 }
-                None if under_way && view.switchover.is_none() => {
-                    return Err(Failure::Refused(format!("the {what} was aborted: {}", view.status)));
+                None if in_progress && view.switchover.is_none() => {
+                    return Err(Failure::Refused(format!("the {action} was aborted: {}", view.status)));
                 }
-                // A failed appointment is followed by another one.
-                Some(_) | None => under_way |= view.switchover.is_some(),
+                // A failed promotion is followed by another one.
+                Some(_) | None => in_progress |= view.switchover.is_some(),
             }
-            last = view.status;
+            last_status = view.status;
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
-    Err(Failure::Unknown(format!("the {what} did not finish within {limit:?}: {last}: follow it with 'regentctl watch'")))
+    Err(Failure::Unknown(format!(
+        "the {action} did not finish within {timeout:?}: {last_status}: follow it with 'regentctl watch'"
+    )))
 }
 
-/// Why it ended so; what the coordinator does now, where an older agent told no reason.
-fn reason<'a>(entry: &'a HistoryEntry, view: &'a ClusterView) -> &'a str {
+/// Falls back to the coordinator's status, because older agents record no reason.
+fn outcome_reason<'a>(entry: &'a HistoryEntry, view: &'a ClusterView) -> &'a str {
     if entry.why.is_empty() { &view.status } else { &entry.why }
 }
 
-fn summary(what: &str, view: &ClusterView, entry: &HistoryEntry) -> String {
+fn summary(action: &str, view: &ClusterView, entry: &HistoryEntry) -> String {
     let lost = if entry.lost == 0 { String::new() } else { format!("\nlost about {}", entry.lost) };
-    // Who has accepted a loss wants to know what is known of it.
-    let why = if entry.reason == AppointReason::Forced { format!("\n{}", entry.why) } else { String::new() };
+    // After a forced failover, show what is known about the data loss.
+    let details = if entry.reason == PromotionReason::Forced { format!("\n{}", entry.why) } else { String::new() };
     format!(
-        "{what} {}: {} is primary in epoch {}\ngap {} (phases: {}){lost}{why}",
-        word(&entry.outcome),
+        "{action} {}: {} is primary in epoch {}\ngap {} (phases: {}){lost}{details}",
+        variant_name(&entry.outcome),
         name(view, entry.member),
         entry.epoch.0,
         milliseconds(entry.until_writable_ms()),
@@ -303,7 +308,7 @@ fn summary(what: &str, view: &ClusterView, entry: &HistoryEntry) -> String {
     )
 }
 
-fn capital(word: &str) -> String {
+fn capitalize(word: &str) -> String {
     let mut letters = word.chars();
     letters.next().map(|first| first.to_uppercase().chain(letters).collect()).unwrap_or_default()
 }
@@ -317,8 +322,8 @@ pub(crate) fn confirm(yes: bool, question: &str) -> Result<(), Failure> {
         return Err(Failure::Usage("cannot prompt for confirmation: pass --yes".to_owned()));
     }
     let mut line = String::new();
-    let asked = write!(std::io::stderr(), "{} [y/N] ", terminal::lines(question)).and_then(|()| stdin.read_line(&mut line));
-    match asked {
+    let prompted = write!(std::io::stderr(), "{} [y/N] ", terminal::lines(question)).and_then(|()| stdin.read_line(&mut line));
+    match prompted {
         Ok(_) if matches!(line.trim(), "y" | "Y" | "yes") => Ok(()),
         _ => Err(Failure::Usage("cancelled at the prompt".to_owned())),
     }

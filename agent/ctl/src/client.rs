@@ -1,7 +1,7 @@
 //! Requests to the first member that answers.
 //!
-//! A request that only reads is tried at every address. A change is tried at the next one only when it was certainly not
-//! taken: no connection, or a plain 503. After it was sent, silence means that its outcome is unknown.
+//! A read is tried at every address. A change is tried at the next address only if it was certainly not accepted: no connection,
+//! or a plain 503. If a change was sent and gets no reply, its outcome is unknown.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +20,6 @@ use crate::connection::{Address, Connection};
 use crate::failure::Failure;
 use crate::terminal;
 
-/// Asks members.
 #[derive(Clone)]
 pub(crate) struct Client {
     connection: Connection,
@@ -39,20 +38,17 @@ struct TokenUse {
     is_unreadable: AtomicBool,
 }
 
-/// A member gave no answer.
+/// Why a request got no reply.
 enum RequestFailure {
-    /// It did not get the request.
+    /// The member did not receive the request.
     NotSent(String),
-    /// It may have got it.
+    /// The member may have received the request.
     Sent(String),
-    /// It took the certificate for no good one, and no request.
+    /// The client certificate was rejected or the token is unreadable. No request was processed.
     Refused(String),
 }
 
-// === impl Client ===
-
 impl Client {
-    /// A client for these members.
     pub(crate) fn new(connection: Connection, args: &Args) -> Self {
         let without_tls = args.token_without_tls || matches!(args.command, Command::Doctor(_));
         let token_use = Arc::new(TokenUse { without_tls: without_tls.into(), is_unreadable: false.into() });
@@ -65,12 +61,12 @@ impl Client {
     }
 
     /// A client for other members, by their API addresses.
-    pub(crate) fn to(&self, members: &[&str]) -> Self {
-        Self { connection: self.connection.to(members), ..self.clone() }
+    pub(crate) fn for_members(&self, members: &[&str]) -> Self {
+        Self { connection: self.connection.for_members(members), ..self.clone() }
     }
 
-    /// The Secrets of a `Database` would not learn of a password that is changed behind its back.
-    pub(crate) async fn refuse_of_database(&self, account: &str) -> Result<(), Failure> {
+    /// Refuses to change the password of an account that a `Database` manages, because its Secrets would become stale.
+    pub(crate) async fn refuse_managed_account(&self, account: &str) -> Result<(), Failure> {
         let Some(tunnels) = &self.connection.tunnels else { return Ok(()) };
         if !account.starts_with("app") || !tunnels.is_database().await {
             return Ok(());
@@ -81,10 +77,10 @@ impl Client {
         )))
     }
 
-    /// The same for a request that is answered when it is done, which may take so long.
-    pub(crate) fn patient(&self, least: std::time::Duration) -> Self {
+    /// A client for slow requests, which get their reply only on completion.
+    pub(crate) fn with_min_timeout(&self, minimum: std::time::Duration) -> Self {
         let mut connection = self.connection.clone();
-        connection.timeout = connection.timeout.max(least);
+        connection.timeout = connection.timeout.max(minimum);
         Self { connection, ..self.clone() }
     }
 
@@ -106,13 +102,15 @@ impl Client {
         path: &str,
         body: Option<&Value>,
     ) -> Result<(StatusCode, Value), Failure> {
-        let there = self.to(&[member]);
+        let target = self.for_members(&[member]);
         let address =
-            there.connection.addresses.first().ok_or_else(|| Failure::Usage(format!("'{member}' is not an API address")))?;
-        there.ask_by_any_token(address, method, path, body).await.and_then(decode).map_err(|failure| match failure {
-            RequestFailure::Sent(why) if body.is_some() => Failure::Unknown(format!("{member}: {why}: the outcome is unknown")),
-            RequestFailure::Sent(why) | RequestFailure::NotSent(why) => Failure::Unreachable(format!("{member}: {why}")),
-            RequestFailure::Refused(why) => Failure::Denied(why),
+            target.connection.addresses.first().ok_or_else(|| Failure::Usage(format!("'{member}' is not an API address")))?;
+        target.send_with_tokens(address, method, path, body).await.and_then(decode).map_err(|failure| match failure {
+            RequestFailure::Sent(reason) if body.is_some() => {
+                Failure::Unknown(format!("{member}: {reason}: the outcome is unknown"))
+            }
+            RequestFailure::Sent(reason) | RequestFailure::NotSent(reason) => Failure::Unreachable(format!("{member}: {reason}")),
+            RequestFailure::Refused(reason) => Failure::Denied(reason),
         })
     }
 
@@ -126,7 +124,6 @@ impl Client {
         self.connection.tunnels.is_some()
     }
 
-    /// The limit of one request.
     pub(crate) fn timeout(&self) -> std::time::Duration {
         self.connection.timeout
     }
@@ -135,12 +132,12 @@ impl Client {
     pub(crate) async fn get_raw(&self, member: &str, path: &str) -> Result<Reply, Failure> {
         // An address that the user gave keeps its scheme.
         let given = self.connection.addresses.iter().find(|address| address.authority == member);
-        let there = self.to(&[member]);
-        let address = given.or_else(|| there.connection.addresses.first());
+        let target = self.for_members(&[member]);
+        let address = given.or_else(|| target.connection.addresses.first());
         let address = address.ok_or_else(|| Failure::Usage(format!("'{member}' is not an API address")))?;
-        there.ask_by_any_token(address, &Method::GET, path, None).await.map_err(|failure| match failure {
-            RequestFailure::Sent(why) | RequestFailure::NotSent(why) => Failure::Unreachable(why),
-            RequestFailure::Refused(why) => Failure::Denied(why),
+        target.send_with_tokens(address, &Method::GET, path, None).await.map_err(|failure| match failure {
+            RequestFailure::Sent(reason) | RequestFailure::NotSent(reason) => Failure::Unreachable(reason),
+            RequestFailure::Refused(reason) => Failure::Denied(reason),
         })
     }
 
@@ -149,7 +146,6 @@ impl Client {
         self.get("/cluster").await
     }
 
-    /// Reads JSON.
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
         let value = self.request(Method::GET, path, None).await?;
         serde_json::from_value(value).map_err(|error| {
@@ -157,7 +153,6 @@ impl Client {
         })
     }
 
-    /// Asks for a change.
     pub(crate) async fn change(&self, method: Method, path: &str, body: &Value) -> Result<Value, Failure> {
         self.request(method, path, Some(body)).await
     }
@@ -165,18 +160,19 @@ impl Client {
     async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, Failure> {
         let mut failures = Vec::new();
         for address in &self.connection.addresses {
-            match self.ask_by_any_token(address, &method, path, body).await.and_then(decode) {
+            match self.send_with_tokens(address, &method, path, body).await.and_then(decode) {
                 Ok((StatusCode::SERVICE_UNAVAILABLE, value)) => {
                     failures.push(format!("{}: {}", address.authority, message(&value, StatusCode::SERVICE_UNAVAILABLE)));
                 }
-                Ok((status, value)) => return answer(status, value),
-                Err(RequestFailure::Sent(why)) if body.is_some() => {
-                    let why = format!("{}: {why}: outcome unknown, run 'regentctl list' before you retry", address.authority);
-                    return Err(Failure::Unknown(why));
+                Ok((status, value)) => return check_status(status, value),
+                Err(RequestFailure::Sent(reason)) if body.is_some() => {
+                    let reason =
+                        format!("{}: {reason}: outcome unknown, run 'regentctl list' before you retry", address.authority);
+                    return Err(Failure::Unknown(reason));
                 }
-                Err(RequestFailure::Refused(why)) => return Err(Failure::Denied(format!("{}: {why}", address.authority))),
-                Err(RequestFailure::NotSent(why) | RequestFailure::Sent(why)) => {
-                    failures.push(format!("{}: {why}", address.authority))
+                Err(RequestFailure::Refused(reason)) => return Err(Failure::Denied(format!("{}: {reason}", address.authority))),
+                Err(RequestFailure::NotSent(reason) | RequestFailure::Sent(reason)) => {
+                    failures.push(format!("{}: {reason}", address.authority))
                 }
             }
         }
@@ -184,8 +180,8 @@ impl Client {
         Err(Failure::Unreachable(format!("no member could answer: {}: {hint}", failures.join("; "))))
     }
 
-    /// A change whose token was refused was not done: the next one may be known there.
-    async fn ask_by_any_token(
+    /// Tries each token in turn. This is safe, because a change whose token was refused was not applied.
+    async fn send_with_tokens(
         &self,
         address: &Address,
         method: &Method,
@@ -193,15 +189,15 @@ impl Client {
         body: Option<&Value>,
     ) -> Result<Reply, RequestFailure> {
         let tokens = self.tokens_for(address, body.is_some() || self.authenticates_reads).await;
-        let mut tokens = tokens.map_err(|why| RequestFailure::Refused(why.to_string()))?.iter();
-        let mut answer = self.ask(address, method, path, body, tokens.next()).await;
+        let mut tokens = tokens.map_err(|reason| RequestFailure::Refused(reason.to_string()))?.iter();
+        let mut result = self.send(address, method, path, body, tokens.next()).await;
         for token in tokens {
-            if !answer.as_ref().is_ok_and(Reply::lacks_credentials) {
+            if !result.as_ref().is_ok_and(Reply::lacks_credentials) {
                 break;
             }
-            answer = self.ask(address, method, path, body, Some(token)).await;
+            result = self.send(address, method, path, body, Some(token)).await;
         }
-        let mut reply = answer?;
+        let mut reply = result?;
         if self.cleans_replies
             && let Ok(value) = reply.json()
         {
@@ -217,7 +213,7 @@ impl Client {
         }
     }
 
-    /// The details of a status are worth neither a failure nor an exposed token.
+    /// An optional token only adds details to a status, so it is omitted if it is unreadable or could be intercepted.
     async fn tokens_for(&self, address: &Address, is_required: bool) -> Result<&[String], Failure> {
         let TokenUse { without_tls, is_unreadable } = &*self.token_use;
         let is_exposed = !self.is_tunneled() && !address.is_confidential();
@@ -231,7 +227,7 @@ impl Client {
         Ok(self.tokens().await.inspect_err(|_| is_unreadable.store(true, Ordering::Relaxed)).unwrap_or_default())
     }
 
-    async fn ask(
+    async fn send(
         &self,
         address: &Address,
         method: &Method,
@@ -239,30 +235,30 @@ impl Client {
         body: Option<&Value>,
         token: Option<&String>,
     ) -> Result<Reply, RequestFailure> {
-        let limit = self.connection.timeout;
-        let way = match &self.connection.tunnels {
-            // A login that `kubectl` does first has its own time.
-            Some(tunnels) => tunnels.to(address.pod()).await.map_err(RequestFailure::NotSent)?,
+        let max_wait = self.connection.timeout;
+        let endpoint = match &self.connection.tunnels {
+            // The timeout does not cover a login that `kubectl` performs first.
+            Some(tunnels) => tunnels.local_address(address.pod()).await.map_err(RequestFailure::NotSent)?,
             None => address.authority.clone(),
         };
-        let stream = match timeout(limit, self.connect(address, &way)).await {
+        let stream = match timeout(max_wait, self.connect(address, &endpoint)).await {
             Ok(Ok(stream)) => stream,
-            Ok(Err(why)) => return Err(RequestFailure::NotSent(why)),
-            Err(_) => return Err(RequestFailure::NotSent(format!("no connection within {limit:?}"))),
+            Ok(Err(reason)) => return Err(RequestFailure::NotSent(reason)),
+            Err(_) => return Err(RequestFailure::NotSent(format!("no connection within {max_wait:?}"))),
         };
         let request = Request { method: method.clone(), path, token: token.map(String::as_str), body };
-        let sent = timeout(limit, stream.send(&address.authority, request)).await;
-        sent.map_err(|_| RequestFailure::Sent(format!("no answer within {limit:?}")))?.map_err(|error| silence(&error))
+        let sent = timeout(max_wait, stream.send(&address.authority, request)).await;
+        sent.map_err(|_| RequestFailure::Sent(format!("no answer within {max_wait:?}")))?.map_err(|error| classify_error(&error))
     }
 
-    async fn connect(&self, address: &Address, way: &str) -> Result<regent_client::Connection, String> {
+    async fn connect(&self, address: &Address, endpoint: &str) -> Result<regent_client::Connection, String> {
         let mut tls = None;
         if let Some(config) = self.connection.tls.clone().filter(|_| address.tls) {
             let name = self.connection.server_name.clone().unwrap_or_else(|| address.host().to_owned());
             let name = ServerName::try_from(name.clone()).map_err(|_| format!("'{name}' is not a valid TLS server name"))?;
             tls = Some((config.into(), name));
         }
-        regent_client::Connection::open(way, tls).await.map_err(|error| error.to_string())
+        regent_client::Connection::open(endpoint, tls).await.map_err(|error| error.to_string())
     }
 }
 
@@ -272,7 +268,7 @@ fn decode(reply: Reply) -> Result<(StatusCode, Value), RequestFailure> {
     Ok((reply.status, value))
 }
 
-fn silence(error: &Error) -> RequestFailure {
+fn classify_error(error: &Error) -> RequestFailure {
     match error {
         Error::Invalid => RequestFailure::NotSent(error.to_string()),
         Error::CertificateRefused(_) => RequestFailure::Refused(format!(
@@ -282,14 +278,14 @@ fn silence(error: &Error) -> RequestFailure {
     }
 }
 
-pub(crate) fn answer(status: StatusCode, value: Value) -> Result<Value, Failure> {
-    let why = || message(&value, status);
+pub(crate) fn check_status(status: StatusCode, value: Value) -> Result<Value, Failure> {
+    let reason = || message(&value, status);
     match status.as_u16() {
         200..=299 => Ok(value),
-        401 | 403 => Err(Failure::Denied(why())),
-        409 if ErrorReply::deserialize(&value).is_ok_and(|reply| reply.retry) => Err(Failure::NotReady(why())),
-        504 => Err(Failure::Unknown(why())),
-        _ => Err(Failure::Refused(why())),
+        401 | 403 => Err(Failure::Denied(reason())),
+        409 if ErrorReply::deserialize(&value).is_ok_and(|reply| reply.retry) => Err(Failure::NotReady(reason())),
+        504 => Err(Failure::Unknown(reason())),
+        _ => Err(Failure::Refused(reason())),
     }
 }
 

@@ -16,31 +16,30 @@ use crate::args::Args;
 use crate::failure::Failure;
 use crate::tunnels::{API_PORT, Tunnels};
 
-/// The agent on this machine.
-const LOCAL: &str = "127.0.0.1:8008";
+const LOCAL_ADDRESS: &str = "127.0.0.1:8008";
 /// Written by `regent init`, for users without a file of their own.
 const SYSTEM_FILE: &str = "/etc/regent/ctl.yaml";
 
-/// Whom to ask and how.
+/// The addresses and credentials for API requests.
 #[derive(Clone)]
 pub(crate) struct Connection {
-    /// Members, in the order in which they are asked.
+    /// The members, in the order in which they are tried.
     pub(crate) addresses: Vec<Address>,
-    /// Where this comes from, for people.
+    /// Describes to the user where these options come from.
     pub(crate) source: String,
     /// Bearer tokens, the newest first: a member may not know it yet. Never printed.
     pub(crate) tokens: Vec<String>,
-    /// Set when a certificate to trust is known.
+    /// Set if a CA certificate is configured.
     pub(crate) tls: Option<Arc<ClientConfig>>,
-    /// The same without the client certificate.
+    /// Like `tls`, but without the client certificate.
     anonymous_tls: Option<Arc<ClientConfig>>,
-    /// The same for members that another member names, in a pod.
+    /// Used inside a pod to reach the other members at their advertised addresses.
     members_tls: Option<Arc<ClientConfig>>,
     /// Name in the members' certificates.
     pub(crate) server_name: Option<String>,
-    /// Limit of one request.
+    /// Applies to each request.
     pub(crate) timeout: Duration,
-    /// The way to members that are pods; none elsewhere.
+    /// Port forwards to the members' pods. Set only in the kubectl plugin.
     pub(crate) tunnels: Option<Arc<Tunnels>>,
 }
 
@@ -49,14 +48,13 @@ pub(crate) struct Connection {
 pub(crate) struct Address {
     /// `host:port`.
     pub(crate) authority: String,
-    /// Whether to speak TLS.
     pub(crate) tls: bool,
 }
 
-/// The file.
+/// The contents of `ctl.yaml`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct File {
+struct ConfigFile {
     addresses: Vec<String>,
     token_file: Option<PathBuf>,
     ca: Option<PathBuf>,
@@ -65,20 +63,18 @@ struct File {
     server_name: Option<String>,
 }
 
-// === impl Connection ===
-
 impl Connection {
-    /// Puts flags, environment and file together.
+    /// Merges flags, environment variables and the configuration file.
     pub(crate) fn resolve(args: &Args) -> Result<Self, Failure> {
         let default = std::env::var_os("HOME").map(|home| Path::new(&home).join(".config/regent/ctl.yaml"));
         let path = args.config.clone().or_else(|| default.filter(|path| path.exists()));
         let path = if path.is_some() { path } else { system_file(args)? };
-        let file = path.as_deref().map(File::read).transpose()?.unwrap_or_default();
+        let file = path.as_deref().map(ConfigFile::read).transpose()?.unwrap_or_default();
         let from_file = path.as_ref().map_or(String::new(), |path| format!(" (file {})", path.display()));
         let (texts, origin) = match (args.address.is_empty(), file.addresses.is_empty()) {
             (false, _) => (args.address.clone(), format!("address from --address or REGENTCTL_ADDRESS{from_file}")),
             (true, false) => (file.addresses.clone(), format!("address from {}", path.unwrap_or_default().display())),
-            (true, true) => (vec![LOCAL.to_owned()], format!("default address{from_file}")),
+            (true, true) => (vec![LOCAL_ADDRESS.to_owned()], format!("default address{from_file}")),
         };
         let ca = args.ca.clone().or(file.ca);
         let identity = args.cert.clone().zip(args.key.clone()).or_else(|| file.cert.zip(file.key));
@@ -92,15 +88,15 @@ impl Connection {
             tokens: tokens.unwrap_or_default(),
             tls,
             anonymous_tls: ca.as_deref().map(|ca| tls_config(ca, None)).transpose()?.map(Arc::new),
-            members_tls: in_pod(),
+            members_tls: pod_tls_config(),
             server_name: args.server_name.clone().or(file.server_name),
             timeout: args.timeout,
             tunnels: None,
         })
     }
 
-    /// To the pods of a cluster. What allows changes is read when there is one.
-    pub(crate) fn inside(tunnels: Arc<Tunnels>, args: &Args) -> Self {
+    /// Connects to a cluster's pods through `kubectl`. The token is read on demand.
+    pub(crate) fn tunneled(tunnels: Arc<Tunnels>, args: &Args) -> Self {
         let address = |pod: &String| Address { authority: format!("{pod}:{API_PORT}"), tls: false };
         Self {
             addresses: tunnels.pods.iter().map(address).collect(),
@@ -115,13 +111,13 @@ impl Connection {
         }
     }
 
-    /// The same with `token` as the only credential. An agent would prefer the client certificate, which has every right.
+    /// A copy with `token` as the only credential. An agent would prefer the client certificate, which has all privileges.
     pub(crate) fn with_token(&self, token: &str) -> Self {
         Self { tokens: vec![token.to_owned()], tls: self.anonymous_tls.clone(), ..self.clone() }
     }
 
-    /// The same for other members; what is no address is left out.
-    pub(crate) fn to(&self, members: &[&str]) -> Self {
+    /// A copy that connects to `members`. Invalid addresses are skipped.
+    pub(crate) fn for_members(&self, members: &[&str]) -> Self {
         let tls = self.tls.clone().or_else(|| self.members_tls.clone());
         let addresses = members.iter().filter_map(|text| Address::parse(text, tls.is_some()).ok()).collect();
         Self { addresses, tls, ..self.clone() }
@@ -135,22 +131,22 @@ fn system_file(args: &Args) -> Result<Option<PathBuf>, Failure> {
         return Ok(None);
     }
     let is_denied = |path: &PathBuf| std::fs::File::open(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
-    let file = if is_denied(&path) { File::default() } else { File::read(&path)? };
+    let file = if is_denied(&path) { ConfigFile::default() } else { ConfigFile::read(&path)? };
     let named = [(file.token_file, &args.token_file), (file.ca, &args.ca), (file.cert, &args.cert), (file.key, &args.key)];
     let needed = named.into_iter().filter_map(|(named, flag)| named.filter(|_| flag.is_none()));
     match needed.chain([path.clone()]).find(is_denied) {
         None => Ok(Some(path)),
         Some(_) if !args.address.is_empty() => Ok(None),
         Some(denied) => Err(Failure::Denied(format!(
-            "you may not read {}, which regentctl uses by default on this machine: run it with sudo, or pass --address {LOCAL} \
+            "you may not read {}, which regentctl uses by default on this machine: run it with sudo, or pass --address {LOCAL_ADDRESS} \
              to read the status without credentials",
             denied.display()
         ))),
     }
 }
 
-/// The agent's container has the cluster's CA. Members' certificates do not name their addresses: that this CA has signed them says enough.
-fn in_pod() -> Option<Arc<ClientConfig>> {
+/// Uses the cluster's CA from the agent's container. Member certificates contain no addresses, so only the issuer is checked.
+fn pod_tls_config() -> Option<Arc<ClientConfig>> {
     let ca = Path::new(&std::env::var_os("REGENT_SECRET_DIR")?).join("ca.crt");
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_file_iter(ca).ok()?.flatten());
@@ -167,55 +163,53 @@ fn read_tokens(path: &Path) -> Result<Vec<String>, Failure> {
 }
 
 fn tls_config(ca: &Path, identity: Option<&(PathBuf, PathBuf)>) -> Result<ClientConfig, Failure> {
-    let wrong = |what: &str, path: &Path, error: &dyn std::fmt::Display| {
+    let read_error = |what: &str, path: &Path, error: &dyn std::fmt::Display| {
         Failure::Usage(format!("cannot read the {what} {}: {error}", path.display()))
     };
     let certificates = |what: &str, path: &Path| -> Result<Vec<CertificateDer<'static>>, Failure> {
         let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
-        read.map_err(|error| wrong(what, path, &error))
+        read.map_err(|error| read_error(what, path, &error))
     };
     let mut roots = RootCertStore::empty();
     for certificate in certificates("CA certificates", ca)? {
-        roots.add(certificate).map_err(|error| wrong("CA certificates", ca, &error))?;
+        roots.add(certificate).map_err(|error| read_error("CA certificates", ca, &error))?;
     }
     let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| Failure::Usage(format!("cannot set up TLS: {error}")))?
         .with_root_certificates(roots);
     let Some((cert, key_path)) = identity else { return Ok(builder.with_no_client_auth()) };
-    let key = PrivateKeyDer::from_pem_file(key_path).map_err(|error| wrong("key", key_path, &error))?;
+    let key = PrivateKeyDer::from_pem_file(key_path).map_err(|error| read_error("key", key_path, &error))?;
     builder
         .with_client_auth_cert(certificates("certificate", cert)?, key)
-        .map_err(|error| wrong("certificate and key", cert, &error))
+        .map_err(|error| read_error("certificate and key", cert, &error))
 }
 
-// === impl Address ===
-
 impl Address {
-    fn parse(text: &str, have_ca: bool) -> Result<Self, Failure> {
+    fn parse(text: &str, has_ca: bool) -> Result<Self, Failure> {
         let text = text.trim().trim_end_matches('/');
         let (authority, tls) = match text.split_once("://") {
             Some(("https", authority)) => (authority, true),
             Some(("http", authority)) => (authority, false),
             Some((scheme, _)) => return Err(Failure::Usage(format!("unknown scheme '{scheme}': use http or https"))),
-            None => (text, have_ca),
+            None => (text, has_ca),
         };
         let port = authority.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
         if port.is_none_or(|(host, _)| host.is_empty()) {
             return Err(Failure::Usage(format!("'{text}' is not an address: write host:port, the API port is usually 8008")));
         }
-        if tls && !have_ca {
+        if tls && !has_ca {
             return Err(Failure::Usage(format!("'{text}' needs TLS: pass --cacert with the CA to trust, ca.pem of the cluster")));
         }
         Ok(Self { authority: authority.to_owned(), tls })
     }
 
-    /// Whether nobody on the network can read a request.
+    /// Whether requests are safe from eavesdropping: over TLS or loopback.
     pub(crate) fn is_confidential(&self) -> bool {
         self.tls || self.host() == "localhost" || self.host().parse().is_ok_and(|host: IpAddr| host.to_canonical().is_loopback())
     }
 
-    /// The pod, by its name in the cluster's own network: `shop-1.shop-peers.prod.svc`.
+    /// The pod name in a cluster DNS name such as `shop-1.shop-peers.prod.svc`.
     pub(crate) fn pod(&self) -> &str {
         self.host().split('.').next().unwrap_or_default()
     }
@@ -227,9 +221,7 @@ impl Address {
     }
 }
 
-// === impl File ===
-
-impl File {
+impl ConfigFile {
     fn read(path: &Path) -> Result<Self, Failure> {
         let text =
             std::fs::read_to_string(path).map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))?;

@@ -1,6 +1,6 @@
 //! `regentctl console`: serves the web console on the loopback interface.
 //!
-//! The server decides nothing about rights. It forwards each request with the credentials of its session, and the agent decides.
+//! The server does no authorization. It forwards each request with its session's credentials, which the agent checks.
 
 mod gateway;
 mod routes;
@@ -25,8 +25,8 @@ use crate::client::Client;
 use crate::failure::Failure;
 
 const CONNECTIONS_MAX: usize = 128;
-const IDLE: Duration = Duration::from_secs(30);
-const CONNECTION_LIFE: Duration = Duration::from_secs(3600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+const CONNECTION_LIFETIME: Duration = Duration::from_secs(3600);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const NOT_EMBEDDED: &str = "this regentctl was built without the web console: in a checkout with Node.js, run `make console`, \
     and then `cargo install --locked --path agent/ctl`";
@@ -50,9 +50,9 @@ pub(crate) async fn run(client: Client, args: &ConsoleArgs, output: Output) -> R
     // A fragment reaches no log and no other site.
     let link = code.map(|code| format!("{url}#code={code}"));
     crate::print(output, &json!({ "url": url, "link": link }), || {
-        let once =
+        let link_hint =
             link.iter().map(|link| format!("Or log in once with this command's credentials: {link}\n")).collect::<String>();
-        format!("Log in with a token: {url}\n{once}Ctrl-C stops the console.")
+        format!("Log in with a token: {url}\n{link_hint}Ctrl-C stops the console.")
     })?;
     let (console, slots) = (Arc::new(console), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
     loop {
@@ -72,13 +72,15 @@ pub(crate) async fn run(client: Client, args: &ConsoleArgs, output: Output) -> R
 async fn serve(stream: TcpStream, console: Arc<Console>) {
     let service = service_fn(move |request| {
         let console = Arc::clone(&console);
-        async move { Ok::<_, Infallible>(Box::pin(console.answer(request)).await) }
+        async move { Ok::<_, Infallible>(Box::pin(console.handle(request)).await) }
     });
-    let connection =
-        http1::Builder::new().timer(TokioTimer::new()).header_read_timeout(IDLE).serve_connection(TokioIo::new(stream), service);
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIMEOUT)
+        .serve_connection(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
-    if timeout(CONNECTION_LIFE, connection.as_mut()).await.is_err() {
+    if timeout(CONNECTION_LIFETIME, connection.as_mut()).await.is_err() {
         connection.as_mut().graceful_shutdown();
-        let _closed = timeout(IDLE, connection).await;
+        let _closed = timeout(IDLE_TIMEOUT, connection).await;
     }
 }

@@ -2,22 +2,22 @@
 
 use regent_core::Reason;
 
-/// A failed command. The message is for people and says what to do.
+/// A failed command. The message tells the user what to do.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     /// The cluster refused, or rolled back.
     #[error("{0}")]
     Refused(String),
-    /// The cluster refused for a cause that may pass.
+    /// The cluster refused for a reason that may be temporary.
     #[error("{0}")]
     NotReady(String),
     /// Wrong usage or configuration.
     #[error("{0}")]
     Usage(String),
-    /// Nobody answered, or there is no leader.
+    /// No member responded, or there is no Raft leader.
     #[error("{0}")]
     Unreachable(String),
-    /// Token or certificate.
+    /// The token or certificate is missing or invalid.
     #[error("{0}")]
     Denied(String),
     /// The request was sent, its outcome is unknown.
@@ -27,8 +27,6 @@ pub(crate) enum Failure {
     #[error("{summary}")]
     Findings { code: u8, summary: String },
 }
-
-// === impl Failure ===
 
 impl Failure {
     /// The message with its reason code.
@@ -45,8 +43,8 @@ impl Failure {
         if Reason::of(message).is_some() { message.clone() } else { reason.tag(message) }
     }
 
-    /// Exit code, as `--help` lists them.
-    pub(crate) fn code(&self) -> u8 {
+    /// `--help` lists these codes.
+    pub(crate) fn exit_code(&self) -> u8 {
         match self {
             Self::Refused(_) | Self::NotReady(_) => 1,
             Self::Usage(_) => 2,

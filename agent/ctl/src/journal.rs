@@ -8,7 +8,7 @@ use regent_journal::Page;
 use regent_journal::cluster::{Journals, read_pages};
 use serde::Serialize;
 
-use crate::client::{Client, answer};
+use crate::client::{Client, check_status};
 use crate::failure::Failure;
 
 /// A member's API.
@@ -27,18 +27,18 @@ pub(crate) fn agents(view: &ClusterView) -> Vec<Agent> {
     members.map(|member| Agent { name: member.name.clone(), api_address: member.api_address.clone() }).collect()
 }
 
-async fn page(client: &Client, agent: &Agent, path: String) -> Result<Page, Failure> {
+async fn fetch_page(client: &Client, agent: &Agent, path: String) -> Result<Page, Failure> {
     let (status, body) = client.forward(&agent.api_address, &Method::GET, &path, None).await?;
     if status == 404 {
         return Err(Failure::Refused(format!("the agent of {} has no journal: upgrade it", agent.name)));
     }
-    serde_json::from_value(answer(status, body)?).map_err(|error| Failure::Refused(format!("invalid journal: {error}")))
+    serde_json::from_value(check_status(status, body)?).map_err(|error| Failure::Refused(format!("invalid journal: {error}")))
 }
 
 /// Everything written since `from_ms`. Fails only if no member can be read.
 pub(crate) async fn collect(client: &Client, agents: &[Agent], from_ms: u64) -> Result<Journals, Failure> {
     let (client, mut journals, mut failures) = (&client.authenticated(), Journals::default(), Vec::new());
-    let results = join_all(agents.iter().map(|agent| read_pages(from_ms, move |path| page(client, agent, path)))).await;
+    let results = join_all(agents.iter().map(|agent| read_pages(from_ms, move |path| fetch_page(client, agent, path)))).await;
     for (agent, result) in agents.iter().zip(results) {
         let result = result.map_err(|failure| {
             let error = failure.to_string();
@@ -47,6 +47,6 @@ pub(crate) async fn collect(client: &Client, agents: &[Agent], from_ms: u64) -> 
         });
         journals.add(&agent.name, result);
     }
-    let failure = failures.into_iter().max_by_key(Failure::code).filter(|_| journals.missing.len() == agents.len());
+    let failure = failures.into_iter().max_by_key(Failure::exit_code).filter(|_| journals.missing.len() == agents.len());
     failure.map_or(Ok(journals), Err)
 }

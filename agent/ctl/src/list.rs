@@ -23,7 +23,7 @@ pub(crate) async fn run(client: &Client, must_serve: bool, output: Output) -> Re
         view = view_with_leader(client, &view.cluster_id).await.unwrap_or(view);
     }
     let serving = Serving::of(&view);
-    let backups = if output == Output::Table { backup::line(client).await } else { None };
+    let backups = if output == Output::Table { backup::summary_line(client).await } else { None };
     crate::print(output, &Listing { view: &view, serving: &serving }, || tables::cluster(&view) + &backups.unwrap_or_default())?;
     if must_serve && !serving.ok {
         return Err(Failure::Refused(tables::not_serving(&serving)));

@@ -1,4 +1,4 @@
-//! `regentctl`: looks at a cluster and changes it, through any member's API.
+//! `regentctl`: inspects and manages a cluster through any member's API.
 //!
 //! ```text
 //!   Args ──► Connection (addresses, TLS, token) ──► Client ──► /cluster, /switchover … of the first member that answers
@@ -53,9 +53,9 @@ use tunnels::Tunnels;
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
 
 fn main() -> ExitCode {
-    let called = plugin::is_called(std::env::args_os().next().as_deref()).then(plugin::parse);
-    let (args, place) = match called {
-        Some((args, place)) => (args, Some(place)),
+    let plugin_args = plugin::is_invoked(std::env::args_os().next().as_deref()).then(plugin::parse);
+    let (args, target) = match plugin_args {
+        Some((args, target)) => (args, Some(target)),
         None => (parse(), None),
     };
     if let Command::Completion { shell } = args.command {
@@ -70,10 +70,10 @@ fn main() -> ExitCode {
     if let Command::Token { command } = &args.command {
         return token::run(command, args.output).map_or_else(|failure| report(&failure, None), |()| ExitCode::SUCCESS);
     }
-    // Scripts get it when they ask for it, or when something fails.
-    let told = args.verbose || (args.output == Output::Table && std::io::stdout().is_terminal());
-    let connection = match &place {
-        Some(place) => Tunnels::find(place).map(|tunnels| Connection::inside(tunnels, &args)),
+    // In scripts, the address in use is printed only with `--verbose` or after a failure.
+    let show_source = args.verbose || (args.output == Output::Table && std::io::stdout().is_terminal());
+    let connection = match &target {
+        Some(target) => Tunnels::find(target).map(|tunnels| Connection::tunneled(tunnels, &args)),
         None => Connection::resolve(&args),
     };
     let connection = match connection {
@@ -81,7 +81,7 @@ fn main() -> ExitCode {
         Err(failure) => return report(&failure, None),
     };
     let source = connection.source.clone();
-    if told {
+    if show_source {
         terminal::note(&format!("regentctl: {source}"));
     }
     let is_server = matches!(args.command, Command::Console(_));
@@ -90,10 +90,10 @@ fn main() -> ExitCode {
         .enable_all()
         .build()
         .map_err(|error| Failure::Usage(format!("cannot start the runtime: {error}")))
-        .and_then(|runtime| runtime.block_on(until_ended(run(args, client), is_server)));
+        .and_then(|runtime| runtime.block_on(until_terminated(run(args, client), is_server)));
     match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => report(&failure, (!told).then_some(&source)),
+        Err(failure) => report(&failure, (!show_source).then_some(&source)),
     }
 }
 
@@ -110,20 +110,20 @@ fn report(failure: &Failure, source: Option<&String>) -> ExitCode {
     if let Some(source) = source {
         terminal::note(&format!("regentctl: {source}"));
     }
-    ExitCode::from(failure.code())
+    ExitCode::from(failure.exit_code())
 }
 
-/// Asked to end, it leaves nothing behind that it has started.
-async fn until_ended(doing: impl Future<Output = Result<(), Failure>>, is_server: bool) -> Result<(), Failure> {
-    let ended = async {
+/// Drops `command` on SIGTERM, so that its child processes are cleaned up.
+async fn until_terminated(command: impl Future<Output = Result<(), Failure>>, is_server: bool) -> Result<(), Failure> {
+    let sigterm = async {
         match signal(SignalKind::terminate()) {
             Ok(mut signal) => drop(signal.recv().await),
             Err(_) => std::future::pending().await,
         }
     };
     tokio::select! {
-        result = doing => result,
-        () = ended => if is_server { Ok(()) } else { Err(Failure::Unknown("interrupted by a signal".to_owned())) },
+        result = command => result,
+        () = sigterm => if is_server { Ok(()) } else { Err(Failure::Unknown("interrupted by a signal".to_owned())) },
     }
 }
 
@@ -140,7 +140,7 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
         Command::Switchover(change) => change::switchover(&client, &change, output).await,
         Command::Failover { change, allow_data_loss } => change::failover(&client, &change, allow_data_loss, output).await,
         Command::TakeOver { change, lost, when_possible } => {
-            change::take_over(&client, &change, (lost, when_possible), output).await
+            change::cutover(&client, &change, (lost, when_possible), output).await
         }
         Command::Stop { options, yes } => stop::stop(&client, &options, yes, output).await,
         Command::Start(options) => stop::start(&client, &options, output).await,
@@ -150,25 +150,25 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
         Command::Config { command: ConfigCommand::Set { assignments, dry_run } } => {
             settings::set(&client, &assignments, dry_run, output).await
         }
-        Command::Reinit { member, force, yes } => change::reinit(&client, &member, force, yes, output).await,
+        Command::Reinit { member, force, yes } => change::reclone(&client, &member, force, yes, output).await,
         Command::Verify { member, now, wait } => verify::run(&client, member.as_deref(), now, wait, output).await,
         Command::Recover { member, dry_run, yes } => change::recover(&client, &member, dry_run, yes, output).await,
         Command::Backup { command } => backup::run(&client, &command, output).await,
-        Command::Restore(wish) => restore::run(&client, &wish, output).await,
-        Command::Upgrade(wish) => upgrade::run(&client, &wish, output).await,
-        Command::Passwords { command: PasswordsCommand::Rotate(wish) } => passwords::rotate(&client, &wish, output).await,
-        Command::Passwords { command: PasswordsCommand::Change(wish) } => account::change(&client, &wish, output).await,
+        Command::Restore(options) => restore::run(&client, &options, output).await,
+        Command::Upgrade(options) => upgrade::run(&client, &options, output).await,
+        Command::Passwords { command: PasswordsCommand::Rotate(options) } => passwords::rotate(&client, &options, output).await,
+        Command::Passwords { command: PasswordsCommand::Change(options) } => account::change(&client, &options, output).await,
         Command::Certs { command } => certs::run(&client, command.as_ref(), output).await,
         Command::Member { command } => member::run(&client, &command, output).await,
         Command::Audit(selection) => audit::log(&client, &selection, output).await,
         Command::Report(args) => audit::report(&client, &args, output).await,
         Command::Notifications { command } => notifications::run(&client, command, output).await,
         Command::Console(args) => console::run(client.verbatim(), &args, output).await,
-        Command::Completion { .. } | Command::Manpages { .. } | Command::Token { .. } => Ok(()), // done before there was a client
+        Command::Completion { .. } | Command::Manpages { .. } | Command::Token { .. } => Ok(()), // handled in `main`
     }
 }
 
-/// Prints a value as JSON, or as the text that `table` makes. A reader that went away (`| head`) is no error.
+/// Prints `value` as JSON, or the text that `table` returns. A closed pipe (`| head`) is not an error.
 fn print(output: Output, value: &impl serde::Serialize, table: impl FnOnce() -> String) -> Result<(), Failure> {
     let text = match output {
         Output::Table => table(),

@@ -14,10 +14,8 @@ use crate::client::Client;
 use crate::failure::Failure;
 use crate::tables;
 
-/// Time between two looks while a member is being removed.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// One of the commands.
 pub(crate) async fn run(client: &Client, command: &MemberCommand, output: Output) -> Result<(), Failure> {
     match command {
         MemberCommand::List => {
@@ -26,7 +24,9 @@ pub(crate) async fn run(client: &Client, command: &MemberCommand, output: Output
         }
         MemberCommand::AddHint => {
             let view = client.cluster().await?;
-            crate::print(output, &json!({ "cluster": view.name, "engine": view.engine, "join": peers(&view) }), || hint(&view))
+            crate::print(output, &json!({ "cluster": view.name, "engine": view.engine, "join": peers(&view) }), || {
+                join_hint(&view)
+            })
         }
         MemberCommand::Remove { member, dry_run, force, yes, wait } => {
             let request = Removal { member, dry_run: *dry_run, force: *force, yes: *yes, wait: *wait };
@@ -39,7 +39,7 @@ fn peers(view: &ClusterView) -> Vec<String> {
     view.members.iter().map(|member| member.peer_address.clone()).filter(|address| !address.is_empty()).collect()
 }
 
-fn hint(view: &ClusterView) -> String {
+fn join_hint(view: &ClusterView) -> String {
     let engine = view.engine.map_or("postgres", |engine| engine.as_str());
     let join: Vec<String> = peers(view).iter().map(|address| format!("\"{address}\"")).collect();
     format!(
@@ -50,12 +50,12 @@ fn hint(view: &ClusterView) -> String {
          Then start it: it joins, clones the data and becomes a voter. Watch it with `regentctl member list`.",
         view.name,
         join.join(", "),
-        // An older agent does not tell.
+        // Older agents do not report `next_id`.
         view.members.iter().map(|member| member.id.0 + 1).max().unwrap_or_default().max(view.next_id.0),
     )
 }
 
-/// The member of this name or id.
+/// Finds a member by name or ID.
 pub(crate) fn find<'a>(view: &'a ClusterView, text: &str) -> Result<&'a MemberView, Failure> {
     let named = view.members.iter().find(|member| member.name == text || member.id.to_string() == text);
     let by_number = || text.parse().ok().and_then(|id| view.members.iter().find(|member| member.id == MemberId(id)));
@@ -73,8 +73,6 @@ struct Removal<'a> {
     wait: Duration,
 }
 
-// === impl Removal ===
-
 impl Removal<'_> {
     async fn run(&self, client: &Client, output: Output) -> Result<(), Failure> {
         let view = client.cluster().await?;
@@ -87,22 +85,22 @@ impl Removal<'_> {
         }
         confirm(self.yes, &format!("Remove {name} ({id}) from {} permanently? Its server will stop.", view.name))?;
         let value = client.change(Method::DELETE, &path, &json!({})).await?;
-        let end = Instant::now() + self.wait;
+        let deadline = Instant::now() + self.wait;
         let mut status = String::new();
-        // Who is removed may be the one that is asked, and is never told.
+        // Poll the others too: the connected member may be the removed one, which never learns of its removal.
         let others: Vec<&str> =
             view.members.iter().filter(|member| member.id != id).map(|member| member.api_address.as_str()).collect();
-        let others = client.to(&others);
-        while Instant::now() < end {
-            for asked in [client, &others] {
+        let others = client.for_members(&others);
+        while Instant::now() < deadline {
+            for target in [client, &others] {
                 // Members may be unreachable for a moment while the leadership moves.
-                let Ok(view) = asked.cluster().await else { continue };
+                let Ok(view) = target.cluster().await else { continue };
                 if !view.members.iter().any(|member| member.id == id) {
                     return crate::print(output, &value, || format!("{name} ({id}) is removed"));
                 }
                 status = view.status;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         Err(Failure::Unknown(format!("{name} ({id}) was not removed within {:?}: {status}: see 'regentctl list'", self.wait)))
     }

@@ -10,13 +10,13 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::args::Output;
-use crate::client::{Client, answer};
+use crate::client::{Client, check_status};
 use crate::failure::Failure;
 use crate::journal::{Agent, agents};
 use crate::tables;
 
 /// An agent gives up after 10 s.
-const PATIENCE: Duration = Duration::from_secs(11);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(11);
 
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
 pub(crate) enum NotificationsCommand {
@@ -34,9 +34,9 @@ struct Row<'a> {
 }
 
 pub(crate) async fn run(client: &Client, command: NotificationsCommand, output: Output) -> Result<(), Failure> {
-    let (agents, client) = (agents(&client.cluster().await?), client.authenticated().patient(PATIENCE));
+    let (agents, client) = (agents(&client.cluster().await?), client.authenticated().with_min_timeout(REPLY_TIMEOUT));
     let mut rows = Vec::new();
-    for (agent, result) in agents.iter().zip(join_all(agents.iter().map(|agent| ask(&client, agent, command))).await) {
+    for (agent, result) in agents.iter().zip(join_all(agents.iter().map(|agent| query_agent(&client, agent, command))).await) {
         let deliveries = match result {
             Ok(deliveries) => deliveries,
             Err(denied @ Failure::Denied(_)) => return Err(denied),
@@ -50,17 +50,17 @@ pub(crate) async fn run(client: &Client, command: NotificationsCommand, output: 
     crate::print(output, &rows, || {
         tables::plain(["MEMBER", "TARGET", "LAST DELIVERY", "ERROR"], &rows.iter().map(cells).collect::<Vec<_>>())
     })?;
-    let all_work = rows.iter().all(|row| row.delivery.error.is_empty());
-    all_work.then_some(()).ok_or_else(|| Failure::Refused("some notifications cannot be delivered: see above".to_owned()))
+    let all_delivered = rows.iter().all(|row| row.delivery.error.is_empty());
+    all_delivered.then_some(()).ok_or_else(|| Failure::Refused("some notifications cannot be delivered: see above".to_owned()))
 }
 
-async fn ask(client: &Client, agent: &Agent, command: NotificationsCommand) -> Result<Vec<Delivery>, Failure> {
+async fn query_agent(client: &Client, agent: &Agent, command: NotificationsCommand) -> Result<Vec<Delivery>, Failure> {
     let (method, path, body) = match command {
         NotificationsCommand::Test => (Method::POST, "/notifications/test", Some(json!({}))),
         NotificationsCommand::Status => (Method::GET, "/notifications", None),
     };
     let (status, reply) = client.forward(&agent.api_address, &method, path, body.as_ref()).await?;
     let deliveries: Vec<Delivery> =
-        serde_json::from_value(answer(status, reply)?).map_err(|error| Failure::Refused(error.to_string()))?;
+        serde_json::from_value(check_status(status, reply)?).map_err(|error| Failure::Refused(error.to_string()))?;
     if deliveries.is_empty() { Err(Failure::Refused("no target is configured".to_owned())) } else { Ok(deliveries) }
 }

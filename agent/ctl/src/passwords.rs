@@ -9,37 +9,37 @@ use rand::distr::Alphanumeric;
 use regent_core::Reason;
 use serde_json::json;
 
-use crate::args::{NewPasswords, Output};
+use crate::args::{Output, RotatePasswords};
 use crate::change::confirm;
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::secret::Secret;
 use crate::terminal;
 
-/// MySQL's replicas take no longer ones.
+/// The longest password that MySQL replication accepts.
 const LENGTH: usize = 32;
-/// The usual policies want a letter of each case, a digit and a sign.
-const END: &str = "-aA1";
-/// A former password is kept for members that were away.
-const KEPT: usize = 4;
+/// Common password policies require both letter cases, a digit and a symbol.
+const POLICY_SUFFIX: &str = "-aA1";
+/// Passwords per file. Former ones are kept for members that were offline during a rotation.
+const PASSWORDS_MAX: usize = 4;
 
-/// Puts a new password before those that are there.
-pub(crate) async fn rotate(client: &Client, wish: &NewPasswords, output: Output) -> Result<(), Failure> {
+/// Inserts a new password above the existing ones.
+pub(crate) async fn rotate(client: &Client, args: &RotatePasswords, output: Output) -> Result<(), Failure> {
     let view = client.cluster().await?;
-    let waits =
-        view.members.iter().flat_map(|member| &member.warnings).find(|words| Reason::PasswordRotationPending.is_in(words));
-    if let Some(waits) = waits {
-        return Err(Failure::Refused(format!("the last rotation has not finished: {waits}")));
+    let pending =
+        view.members.iter().flat_map(|member| &member.warnings).find(|message| Reason::PasswordRotationPending.is_in(message));
+    if let Some(pending) = pending {
+        return Err(Failure::Refused(format!("the last rotation has not finished: {pending}")));
     }
-    if wish.dry_run {
-        let words = "would add new passwords before the current ones, which stay valid until all members use the new ones";
-        return crate::print(output, &json!({ "dry_run": true, "message": words }), || words.to_owned());
+    if args.dry_run {
+        let message = "would add new passwords before the current ones, which stay valid until all members use the new ones";
+        return crate::print(output, &json!({ "dry_run": true, "message": message }), || message.to_owned());
     }
-    confirm(wish.yes, &format!("Rotate the passwords of Regent's own accounts in {}? This causes no downtime.", view.name))?;
-    if wish.secret {
-        let mut secret = Secret::read()?;
+    confirm(args.yes, &format!("Rotate the passwords of Regent's own accounts in {}? This causes no downtime.", view.name))?;
+    if args.secret {
+        let mut secret = Secret::from_stdin()?;
         for name in ["admin", "replication"] {
-            let text = renewed(&secret.get(name)?);
+            let text = prepend_password(&secret.get(name)?);
             secret.set(name, &text);
         }
         terminal::note(
@@ -48,24 +48,28 @@ pub(crate) async fn rotate(client: &Client, wish: &NewPasswords, output: Output)
         );
         return secret.write();
     }
-    for file in &wish.file {
-        let failed = |error| Failure::Usage(format!("cannot renew {}: {error}", file.display()));
-        let text = fs::read_to_string(file).map_err(failed)?;
-        replace(file, &renewed(&text)).map_err(failed)?;
+    for file in &args.file {
+        let file_error = |error| Failure::Usage(format!("cannot renew {}: {error}", file.display()));
+        let text = fs::read_to_string(file).map_err(file_error)?;
+        replace(file, &prepend_password(&text)).map_err(file_error)?;
     }
-    let words = "copy the files to all members, in any order: the passwords change once all have them; 'regentctl list' shows the \
+    let message = "copy the files to all members, in any order: the passwords change once all have them; 'regentctl list' shows the \
          progress";
-    crate::print(output, &json!({ "step": "begun", "message": words }), || words.to_owned())
+    crate::print(output, &json!({ "step": "begun", "message": message }), || message.to_owned())
 }
 
-/// A new password.
-pub(crate) fn fresh() -> String {
-    rand::rng().sample_iter(Alphanumeric).take(LENGTH - END.len()).map(char::from).chain(END.chars()).collect()
+pub(crate) fn generate_password() -> String {
+    rand::rng()
+        .sample_iter(Alphanumeric)
+        .take(LENGTH - POLICY_SUFFIX.len())
+        .map(char::from)
+        .chain(POLICY_SUFFIX.chars())
+        .collect()
 }
 
-fn renewed(text: &str) -> String {
-    let new = fresh();
-    let former = text.lines().map(str::trim_end).filter(|line| !line.is_empty()).take(KEPT - 1);
+fn prepend_password(text: &str) -> String {
+    let new = generate_password();
+    let former = text.lines().map(str::trim_end).filter(|line| !line.is_empty()).take(PASSWORDS_MAX - 1);
     std::iter::once(new.as_str()).chain(former).map(|line| format!("{line}\n")).collect()
 }
 
@@ -74,8 +78,8 @@ fn replace(path: &Path, text: &str) -> std::io::Result<()> {
     use std::os::unix::fs::{MetadataExt as _, fchown};
     let before = fs::metadata(path)?;
     regent_sys::file::replace(path, regent_sys::file::PRIVATE, |file| {
-        // Only root may give a file away. Any other user owns it already.
-        let _own = fchown(&*file, Some(before.uid()), Some(before.gid()));
+        // Only root may change the owner. Any other user already owns the file.
+        let _best_effort = fchown(&*file, Some(before.uid()), Some(before.gid()));
         file.set_permissions(before.permissions())?;
         file.write_all(text.as_bytes())
     })
@@ -86,11 +90,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_password_stands_before_the_former_ones_and_fits_mysql() {
-        let first = renewed("old");
+    fn new_password_is_prepended_and_fits_mysql_length_limit() {
+        let first = prepend_password("old");
         let lines: Vec<&str> = first.lines().collect();
         assert_eq!((lines.len(), lines[0].chars().count(), lines[1]), (2, 32, "old"));
-        let fifth = (0..4).fold(first.clone(), |text, _| renewed(&text));
-        assert!(fifth.lines().count() == KEPT && !fifth.contains("old"), "{fifth}");
+        let fifth = (0..4).fold(first.clone(), |text, _| prepend_password(&text));
+        assert!(fifth.lines().count() == PASSWORDS_MAX && !fifth.contains("old"), "{fifth}");
     }
 }

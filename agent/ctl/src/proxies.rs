@@ -27,7 +27,7 @@ fn describe_proxy(proxy: &Value) -> String {
     }
 }
 
-/// Proxies and their clients choose this text, so it must not drive the terminal.
+/// Proxies and their clients choose this text, so control characters are removed.
 fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), |text| text.replace(char::is_control, " "))
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use regent_client::Method;
-use regent_core::backup::{BackupStatus, RestoreStatus, RestoreWish, maker};
+use regent_core::backup::{BackupStatus, RestoreAction, RestoreStatus, backup_member};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{Reason, requests};
 use serde_json::{Value, json};
@@ -14,62 +14,60 @@ use crate::change::confirm;
 use crate::client::Client;
 use crate::failure::Failure;
 
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(500);
-/// An agent may start anew meanwhile.
-const SILENT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The agent may restart during a restore.
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// `regentctl restore`
-pub(crate) async fn run(client: &Client, wish: &Restore, output: Output) -> Result<(), Failure> {
+pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Result<(), Failure> {
     let view = client.cluster().await?;
-    let to = wish.to.read();
-    let by = match (&wish.member, &to) {
+    let to = args.to.action();
+    let runner = match (&args.member, &to) {
         (Some(member), _) => crate::member::find(&view, member)?,
-        (None, Some(RestoreWish::At(_) | RestoreWish::Before(_) | RestoreWish::Latest)) => {
-            // Whoever keeps something is the one to say so.
-            let by = match keeps(client, &view).await {
-                Some(keeps) => Some(keeps),
-                None => restorer(&view).and_then(|id| view.members.iter().find(|member| member.id == id)),
+        (None, Some(RestoreAction::At(_) | RestoreAction::Before(_) | RestoreAction::Latest)) => {
+            // Prefer a member that still has pre-restore data, so that it can report them.
+            let runner = match rollback_holder(client, &view).await {
+                Some(holder) => Some(holder),
+                None => choose_member(&view).and_then(|id| view.members.iter().find(|member| member.id == id)),
             };
-            by.ok_or_else(|| Failure::Refused("no member can run a restore".to_owned()))?
+            runner.ok_or_else(|| Failure::Refused("no member can run a restore".to_owned()))?
         }
-        (None, Some(RestoreWish::Done)) => return done(client, &view, wish, output).await,
-        (None, _) => who_has(client, &view, to.as_ref()).await?,
+        (None, Some(RestoreAction::Done)) => return finalize(client, &view, args, output).await,
+        (None, _) => find_involved(client, &view, to.as_ref()).await?,
     };
-    let there = client.to(&[&by.api_address]);
+    let agent = client.for_members(&[&runner.api_address]);
     let Some(to) = to else {
-        let status: RestoreStatus = there.get("/restore").await?;
-        return crate::print(output, &status, || shown(&status));
+        let status: RestoreStatus = agent.get("/restore").await?;
+        return crate::print(output, &status, || format_status(&status));
     };
-    let ends = matches!(to, RestoreWish::Done | RestoreWish::Undo);
+    let is_done_or_undo = matches!(to, RestoreAction::Done | RestoreAction::Undo);
     let request = |dry_run| {
-        let (founding, backup) = (wish.founding.clone(), wish.backup.clone());
-        json!(requests::Restore { to: to.clone(), founding, backup, hold_events: wish.hold_events, dry_run })
+        let (history_id, backup) = (args.founding.clone(), args.backup.clone());
+        json!(requests::Restore { to: to.clone(), founding: history_id, backup, hold_events: args.hold_events, dry_run })
     };
-    if !ends {
-        let plan = there.change(Method::POST, "/restore", &request(true)).await?;
-        if wish.dry_run {
-            return crate::print(output, &plan, || words(&plan));
+    if !is_done_or_undo {
+        let plan = agent.change(Method::POST, "/restore", &request(true)).await?;
+        if args.dry_run {
+            return crate::print(output, &plan, || message_of(&plan));
         }
         // The restore itself prints the plan again.
-        if output == Output::Table && (!wish.yes || wish.no_wait) {
+        if output == Output::Table && (!args.yes || args.no_wait) {
             println!("{}", plan_of(&plan));
         }
     }
     let question = match to {
-        RestoreWish::Done => format!("Delete the replaced data on {}?", by.name),
-        RestoreWish::Undo => "Undo the restore? Writes made since then will be lost.".to_owned(),
-        _ => format!("Restore {} to this target? Later writes are kept on {} until --done.", view.name, by.name),
+        RestoreAction::Done => format!("Delete the replaced data on {}?", runner.name),
+        RestoreAction::Undo => "Undo the restore? Writes made since then will be lost.".to_owned(),
+        _ => format!("Restore {} to this target? Later writes are kept on {} until --done.", view.name, runner.name),
     };
-    confirm(wish.yes, &question)?;
-    let begun = there.change(Method::POST, "/restore", &request(false)).await?;
-    if wish.no_wait || to == RestoreWish::Done || begun["result"].is_null() {
-        return crate::print(output, &begun, || words(&begun));
+    confirm(args.yes, &question)?;
+    let reply = agent.change(Method::POST, "/restore", &request(false)).await?;
+    if args.no_wait || to == RestoreAction::Done || reply["result"].is_null() {
+        return crate::print(output, &reply, || message_of(&reply));
     }
-    let status = follow(&there, output).await?;
+    let status = follow(&agent, output).await?;
     if output == Output::Table {
         let next = match to {
-            RestoreWish::Undo => "`regentctl restore --done` deletes the data of the undone restore",
+            RestoreAction::Undo => "`regentctl restore --done` deletes the data of the undone restore",
             _ => "Check the data, then confirm with `regentctl restore --done` or roll back with `regentctl restore --undo`",
         };
         println!("{} now has {}, and the replicas are being recloned. {next}.", view.name, status.wish);
@@ -78,24 +76,24 @@ pub(crate) async fn run(client: &Client, wish: &Restore, output: Output) -> Resu
 }
 
 /// A replica spares the primary the work, but needs a switchover. An unreachable member of the sync set may block that.
-fn restorer(view: &ClusterView) -> Option<regent_core::MemberId> {
+fn choose_member(view: &ClusterView) -> Option<regent_core::MemberId> {
     let blocks = |member: &MemberView| member.in_sync_set && Reason::MemberUnreachable.is_in(&member.why_not);
-    if view.members.iter().any(blocks) { view.primary } else { maker(view) }
+    if view.members.iter().any(blocks) { view.primary } else { backup_member(view) }
 }
 
-/// Until it has ended; what is said meanwhile is shown, or how it ended as JSON. Fails where the restore has failed.
-pub(crate) async fn follow(there: &Client, output: Output) -> Result<RestoreStatus, Failure> {
-    let (mut heard, mut said, mut doing) = (Instant::now(), String::new(), String::new());
+/// Polls until the restore ends, and prints its progress or its final status as JSON. Fails if the restore failed.
+pub(crate) async fn follow(agent: &Client, output: Output) -> Result<RestoreStatus, Failure> {
+    let (mut last_reply, mut printed, mut step) = (Instant::now(), String::new(), String::new());
     loop {
-        match there.get::<RestoreStatus>("/restore").await {
+        match agent.get::<RestoreStatus>("/restore").await {
             Ok(status) => {
-                heard = Instant::now();
+                last_reply = Instant::now();
                 if output == Output::Table {
-                    let new = status.said.strip_prefix(&said).unwrap_or(&status.said).trim();
+                    let new = status.said.strip_prefix(&printed).unwrap_or(&status.said).trim();
                     if !new.is_empty() {
                         println!("{new}");
                     }
-                    if !status.doing.is_empty() && status.doing != doing {
+                    if !status.doing.is_empty() && status.doing != step {
                         println!("{}.", status.doing);
                     }
                 }
@@ -105,30 +103,34 @@ pub(crate) async fn follow(there: &Client, output: Output) -> Result<RestoreStat
                     }
                     return if status.error.is_empty() { Ok(status) } else { Err(Failure::Refused(status.error)) };
                 }
-                (said, doing) = (status.said, status.doing);
+                (printed, step) = (status.said, status.doing);
             }
-            Err(failure) if heard.elapsed() > SILENT => {
+            Err(failure) if last_reply.elapsed() > UNREACHABLE_TIMEOUT => {
                 return Err(Failure::Unknown(format!("{failure}: `regentctl restore --status` shows the result")));
             }
             Err(_) => {}
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The member that restores, or keeps something.
-async fn who_has<'v>(client: &Client, view: &'v ClusterView, to: Option<&RestoreWish>) -> Result<&'v MemberView, Failure> {
+/// The member that runs a restore or has pre-restore data. For `--status`, also one whose restore has ended.
+async fn find_involved<'v>(
+    client: &Client,
+    view: &'v ClusterView,
+    to: Option<&RestoreAction>,
+) -> Result<&'v MemberView, Failure> {
     let mut ended = None;
     for member in &view.members {
-        if let Ok(status) = client.to(&[&member.api_address]).get::<RestoreStatus>("/restore").await {
-            if !status.over && to != Some(&RestoreWish::Done) {
+        if let Ok(status) = client.for_members(&[&member.api_address]).get::<RestoreStatus>("/restore").await {
+            if !status.over && to != Some(&RestoreAction::Done) {
                 return Ok(member);
             }
             ended = Some(member);
         }
     }
-    let keeper = view.kept_by.and_then(|id| view.members.iter().find(|member| member.id == id));
-    let found = if to.is_some() { keeper } else { ended };
+    let holder = view.kept_by.and_then(|id| view.members.iter().find(|member| member.id == id));
+    let found = if to.is_some() { holder } else { ended };
     found.ok_or_else(|| no_rollback_data("there are no pre-restore data, and no restore is in progress"))
 }
 
@@ -139,26 +141,26 @@ fn no_rollback_data(finding: &str) -> Failure {
     Failure::Refused(Reason::NoRollbackData.tag(format!("{finding}; {hint}")))
 }
 
-/// Each member removes what it keeps.
-async fn done(client: &Client, view: &ClusterView, wish: &Restore, output: Output) -> Result<(), Failure> {
-    let Some(first) = keeps(client, view).await else {
+/// `--done`: each member deletes its pre-restore data.
+async fn finalize(client: &Client, view: &ClusterView, args: &Restore, output: Output) -> Result<(), Failure> {
+    let Some(first) = rollback_holder(client, view).await else {
         return Err(no_rollback_data("there are no pre-restore data"));
     };
-    confirm(wish.yes, &format!("Delete the replaced data on {} and the other members?", first.name))?;
+    confirm(args.yes, &format!("Delete the replaced data on {} and the other members?", first.name))?;
     for member in &view.members {
-        let there = client.to(&[&member.api_address]);
-        if has_rollback_data(&there).await {
-            let answer = there.change(Method::POST, "/restore", &json!(requests::Restore::from(RestoreWish::Done))).await?;
-            crate::print(output, &answer, || format!("{}: {}", member.name, words(&answer)))?;
+        let agent = client.for_members(&[&member.api_address]);
+        if has_rollback_data(&agent).await {
+            let reply = agent.change(Method::POST, "/restore", &json!(requests::Restore::from(RestoreAction::Done))).await?;
+            crate::print(output, &reply, || format!("{}: {}", member.name, message_of(&reply)))?;
         }
     }
     Ok(())
 }
 
-/// The first member that keeps data of before a restore.
-async fn keeps<'v>(client: &Client, view: &'v ClusterView) -> Option<&'v MemberView> {
+/// The first member that has pre-restore data.
+async fn rollback_holder<'v>(client: &Client, view: &'v ClusterView) -> Option<&'v MemberView> {
     for member in &view.members {
-        if has_rollback_data(&client.to(&[&member.api_address])).await {
+        if has_rollback_data(&client.for_members(&[&member.api_address])).await {
             return Some(member);
         }
     }
@@ -172,35 +174,33 @@ async fn has_rollback_data(member: &Client) -> bool {
         || member.get::<RestoreStatus>("/restore").await.is_ok_and(|last| last.kept && last.over && last.error.is_empty())
 }
 
-pub(crate) fn words(value: &Value) -> String {
+pub(crate) fn message_of(value: &Value) -> String {
     value["message"].as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
 /// What a dry run printed, for use before the real run.
 pub(crate) fn plan_of(dry_run: &Value) -> String {
-    words(dry_run).trim_end_matches("Nothing was changed: this was a dry run.").trim_end().to_owned()
+    message_of(dry_run).trim_end_matches("Nothing was changed: this was a dry run.").trim_end().to_owned()
 }
 
-fn shown(status: &RestoreStatus) -> String {
-    let how = match (status.over, status.error.as_str()) {
+fn format_status(status: &RestoreStatus) -> String {
+    let outcome = match (status.over, status.error.as_str()) {
         (false, _) => status.doing.clone(),
         (true, "") => "done".to_owned(),
         (true, error) => format!("failed: {error}"),
     };
-    format!("{}\n{}: {how}", status.said, status.wish)
+    format!("{}\n{}: {outcome}", status.said, status.wish)
 }
 
-// === impl RestoreTo ===
-
 impl RestoreTo {
-    /// `None`: only how far it is.
-    fn read(&self) -> Option<RestoreWish> {
+    /// `None` for `--status`.
+    fn action(&self) -> Option<RestoreAction> {
         match (&self.at, &self.before) {
-            (Some(at), _) => Some(RestoreWish::At(at.clone())),
-            (_, Some(transaction)) => Some(RestoreWish::Before(transaction.clone())),
-            _ if self.latest => Some(RestoreWish::Latest),
-            _ if self.done => Some(RestoreWish::Done),
-            _ if self.undo => Some(RestoreWish::Undo),
+            (Some(at), _) => Some(RestoreAction::At(at.clone())),
+            (_, Some(transaction)) => Some(RestoreAction::Before(transaction.clone())),
+            _ if self.latest => Some(RestoreAction::Latest),
+            _ if self.done => Some(RestoreAction::Done),
+            _ if self.undo => Some(RestoreAction::Undo),
             _ => None,
         }
     }

@@ -9,22 +9,19 @@ use serde_json::{Value, json};
 
 use crate::failure::Failure;
 
-/// Kubernetes takes no larger one.
+/// Kubernetes accepts no larger Secret.
 const SIZE_MAX: u64 = 4 << 20;
 
-const HOW: &str = "kubectl get secret NAME-regent -o json | regentctl … --secret | kubectl replace -f -";
+const USAGE: &str = "kubectl get secret NAME-regent -o json | regentctl … --secret | kubectl replace -f -";
 
 /// A Secret as JSON.
 pub(crate) struct Secret(Value);
 
-// === impl Secret ===
-
 impl Secret {
-    /// From stdin.
-    pub(crate) fn read() -> Result<Self, Failure> {
+    pub(crate) fn from_stdin() -> Result<Self, Failure> {
         let stdin = std::io::stdin();
         if stdin.is_terminal() {
-            return Err(Failure::Usage(format!("--secret reads the Secret from stdin: {HOW}")));
+            return Err(Failure::Usage(format!("--secret reads the Secret from stdin: {USAGE}")));
         }
         let mut text = String::new();
         let read = stdin.take(SIZE_MAX).read_to_string(&mut text);
@@ -33,18 +30,18 @@ impl Secret {
     }
 
     fn parse(text: &str) -> Result<Self, Failure> {
-        Self::of(serde_json::from_str(text).unwrap_or_default())
+        Self::from_json(serde_json::from_str(text).unwrap_or_default())
     }
 
-    /// As `kubectl` printed it.
-    pub(crate) fn of(value: Value) -> Result<Self, Failure> {
+    /// Wraps the JSON output of `kubectl get secret`.
+    pub(crate) fn from_json(value: Value) -> Result<Self, Failure> {
         if value["kind"] != "Secret" || !value["data"].is_object() {
-            return Err(Failure::Usage(format!("stdin is not a Secret in JSON: {HOW}")));
+            return Err(Failure::Usage(format!("stdin is not a Secret in JSON: {USAGE}")));
         }
         Ok(Self(value))
     }
 
-    /// What stands under a name.
+    /// The decoded value of the data key `name`.
     pub(crate) fn get(&self, name: &str) -> Result<String, Failure> {
         let bytes = self.0["data"][name].as_str().and_then(|text| STANDARD.decode(text).ok());
         let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
@@ -55,7 +52,7 @@ impl Secret {
         self.0["data"][name] = json!(STANDARD.encode(text));
     }
 
-    /// To stdout, and nothing else is written there.
+    /// Prints the Secret to stdout, which must carry no other output.
     pub(crate) fn write(&self) -> Result<(), Failure> {
         let mut stdout = std::io::stdout();
         let written = writeln!(stdout, "{}", self.0).and_then(|()| stdout.flush());
@@ -68,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_comes_out_as_it_went_in_but_for_what_was_changed() {
+    fn editing_one_key_preserves_the_rest_of_the_secret() {
         let text = r#"{"kind":"Secret","metadata":{"resourceVersion":"7"},"data":{"token":"b2xk","admin":"eA=="}}"#;
         let mut secret = Secret::parse(text).unwrap_or_else(|failure| panic!("{failure}"));
         assert_eq!(secret.get("token").ok().as_deref(), Some("old"));

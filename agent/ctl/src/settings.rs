@@ -9,26 +9,26 @@ use crate::args::Output;
 use crate::client::Client;
 use crate::failure::Failure;
 
-/// Prints the settings, one `name = value` a line.
+/// Prints the settings, one `name = value` per line.
 pub(crate) async fn show(client: &Client, output: Output) -> Result<(), Failure> {
     let settings: Value = client.get("/config").await?;
-    crate::print(output, &settings, || lines(&settings).iter().map(|(name, value)| format!("{name} = {value}\n")).collect())
+    crate::print(output, &settings, || flatten(&settings).iter().map(|(name, value)| format!("{name} = {value}\n")).collect())
 }
 
-/// Changes settings together, or says what would change.
+/// Applies all assignments in one request. A dry run only prints the changes.
 pub(crate) async fn set(client: &Client, assignments: &[String], dry_run: bool, output: Output) -> Result<(), Failure> {
     let patch = patch(assignments)?;
     let before: Value = client.get("/config").await?;
-    let answer = client.change(Method::PATCH, "/config?dry_run=true", &patch).await?;
+    let preview = client.change(Method::PATCH, "/config?dry_run=true", &patch).await?;
     if dry_run {
-        return crate::print(output, &answer, || {
-            let changes = difference(&before, &answer["settings"]);
+        return crate::print(output, &preview, || {
+            let changes = difference(&before, &preview["settings"]);
             if changes.is_empty() { "nothing would change".to_owned() } else { format!("would change:\n{changes}") }
         });
     }
     client.change(Method::PATCH, "/config", &patch).await?;
     // The member that answers may not have applied the change yet, so reading the settings again could show the old ones.
-    let after = &answer["settings"];
+    let after = &preview["settings"];
     crate::print(output, after, || {
         let changes = difference(&before, after);
         if changes.is_empty() { "nothing changed".to_owned() } else { changes }
@@ -37,28 +37,28 @@ pub(crate) async fn set(client: &Client, assignments: &[String], dry_run: bool, 
 
 /// `failover.max_lag=7` as `{"failover":{"max_lag":7}}`.
 fn patch(assignments: &[String]) -> Result<Value, Failure> {
-    let mut whole = Map::new();
+    let mut root = Map::new();
     for assignment in assignments {
-        let wrong = || {
+        let invalid = || {
             Failure::Usage(format!("'{assignment}' is not a setting: write name=value, 'regentctl config show' lists the names"))
         };
-        let (name, text) = assignment.split_once('=').ok_or_else(wrong)?;
+        let (name, text) = assignment.split_once('=').ok_or_else(invalid)?;
         let value = serde_json::from_str(text).unwrap_or_else(|_| Value::String(text.to_owned()));
-        let (folders, last) = name.rsplit_once('.').map_or(("", name), |(folders, last)| (folders, last));
+        let (sections, key) = name.rsplit_once('.').map_or(("", name), |(sections, key)| (sections, key));
         if name.split('.').any(str::is_empty) {
-            return Err(wrong());
+            return Err(invalid());
         }
-        let mut place = &mut whole;
-        for folder in folders.split('.').filter(|folder| !folder.is_empty()) {
-            let next = place.entry(folder).or_insert_with(|| Value::Object(Map::new()));
-            place = next.as_object_mut().ok_or_else(wrong)?;
+        let mut object = &mut root;
+        for section in sections.split('.').filter(|section| !section.is_empty()) {
+            let next = object.entry(section).or_insert_with(|| Value::Object(Map::new()));
+            object = next.as_object_mut().ok_or_else(invalid)?;
         }
-        place.insert(last.to_owned(), value);
+        object.insert(key.to_owned(), value);
     }
-    Ok(Value::Object(whole))
+    Ok(Value::Object(root))
 }
 
-fn lines(settings: &Value) -> BTreeMap<String, String> {
+fn flatten(settings: &Value) -> BTreeMap<String, String> {
     fn walk(prefix: &str, value: &Value, lines: &mut BTreeMap<String, String>) {
         match value {
             Value::Object(fields) => {
@@ -78,7 +78,7 @@ fn lines(settings: &Value) -> BTreeMap<String, String> {
 }
 
 fn difference(before: &Value, after: &Value) -> String {
-    let (before, after) = (lines(before), lines(after));
+    let (before, after) = (flatten(before), flatten(after));
     let changed = after.iter().filter(|(name, value)| before.get(*name) != Some(*value));
     changed.map(|(name, value)| format!("{name}: {} -> {value}\n", before.get(name).map_or("unset", String::as_str))).collect()
 }
@@ -94,8 +94,8 @@ mod tests {
         let texts = ["durability=strict", "failover.max_lag=7", "failover.min_interval_ms=null"].map(str::to_owned);
         let expected = json!({ "durability": "strict", "failover": { "max_lag": 7, "min_interval_ms": null } });
         assert_eq!(patch(&texts).expect("a patch"), expected);
-        for wrong in ["durability", "=1", "failover..x=1", ".x=1"] {
-            assert!(matches!(patch(&[wrong.to_owned()]), Err(Failure::Usage(_))), "{wrong}");
+        for invalid in ["durability", "=1", "failover..x=1", ".x=1"] {
+            assert!(matches!(patch(&[invalid.to_owned()]), Err(Failure::Usage(_))), "{invalid}");
         }
     }
 }

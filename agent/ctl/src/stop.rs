@@ -19,9 +19,9 @@ use crate::client::Client;
 use crate::failure::Failure;
 use crate::terminal;
 
-const POLL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the archiver gets after a stop, and the replicas after a start.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
@@ -57,13 +57,13 @@ pub(crate) async fn stop(client: &Client, options: &Options, yes: bool, output: 
     }
     confirm(yes || view.stopped, &format!("Close all client sessions and stop every database server of {}?", view.name))?;
     client.change(Method::POST, "/stop", &json!({})).await?;
-    let until = Instant::now() + options.wait;
-    let view = follow(client, until, output, pending_stop).await?;
+    let deadline = Instant::now() + options.wait;
+    let view = follow(client, deadline, output, pending_stop).await?;
     let mut summary = Summary::of(&view, "stopped. `regentctl start` starts it again");
     let mut archive = Ok(());
     if let (Some(primary), Some(Phase::Vacated { position: Some(position), .. })) = (primary(&view), &view.phase) {
         summary.final_position = Some(position.to_string());
-        if let Some(result) = archived(client, primary, position, until).await {
+        if let Some(result) = wait_for_archive(client, primary, position, deadline).await {
             (summary.archived, archive) = (Some(result.is_ok()), result);
         }
     } else {
@@ -72,9 +72,9 @@ pub(crate) async fn stop(client: &Client, options: &Options, yes: bool, output: 
             .push("the primary has not confirmed a clean shutdown, so its last commits may not be archived".to_owned());
     }
     summary.print(output)?;
-    archive.map_err(|why| {
+    archive.map_err(|error| {
         Failure::Refused(Reason::BackupFailed.tag(format!(
-            "the cluster is stopped, but its last commit is not archived: {why}. Repeat `regentctl stop` to check again"
+            "the cluster is stopped, but its last commit is not archived: {error}. Repeat `regentctl stop` to check again"
         )))
     })
 }
@@ -86,10 +86,10 @@ pub(crate) async fn start(client: &Client, options: &Options, output: Output) ->
         let plan = format!("would start {}", names(reachable(&view)));
         return Summary { dry_run: true, ..Summary::of(&view, if view.stopped { &plan } else { "not stopped" }) }.print(output);
     }
-    let until = Instant::now() + options.wait;
-    let view = follow(client, until, output, pending_primary).await?;
-    // A broken replica is a warning, and no failure of the start.
-    let view = match follow(client, until.min(Instant::now() + PATIENCE), output, pending_replicas).await {
+    let deadline = Instant::now() + options.wait;
+    let view = follow(client, deadline, output, pending_primary).await?;
+    // A broken replica causes a warning, but does not fail the start.
+    let view = match follow(client, deadline.min(Instant::now() + CATCH_UP_TIMEOUT), output, pending_replicas).await {
         Ok(view) => view,
         Err(_) => client.cluster().await.unwrap_or(view),
     };
@@ -99,7 +99,7 @@ pub(crate) async fn start(client: &Client, options: &Options, output: Output) ->
 /// Polls until nothing is `pending`, and prints each new step.
 async fn follow(
     client: &Client,
-    until: Instant,
+    deadline: Instant,
     output: Output,
     pending: fn(&ClusterView) -> Option<String>,
 ) -> Result<ClusterView, Failure> {
@@ -113,14 +113,14 @@ async fn follow(
             },
             Err(failure) => failure.to_string(),
         };
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return Err(Failure::Unknown(format!("not finished in time ({step}). The agents continue: see `regentctl list`")));
         }
         if output == Output::Table && step != shown {
             terminal::note(&step);
         }
         shown = step;
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -139,8 +139,8 @@ fn pending_stop(view: &ClusterView) -> Option<String> {
 }
 
 fn pending_primary(view: &ClusterView) -> Option<String> {
-    let serves = Serving::of(view).ok;
-    (!serves).then(|| view.status.clone())
+    let is_serving = Serving::of(view).ok;
+    (!is_serving).then(|| view.status.clone())
 }
 
 fn pending_replicas(view: &ClusterView) -> Option<String> {
@@ -149,8 +149,13 @@ fn pending_replicas(view: &ClusterView) -> Option<String> {
 }
 
 /// Waits until the backup repository has `position`. `None` if the cluster takes no backups.
-async fn archived(client: &Client, primary: &MemberView, position: &Position, until: Instant) -> Option<Result<(), String>> {
-    let until = until.min(Instant::now() + PATIENCE);
+async fn wait_for_archive(
+    client: &Client,
+    primary: &MemberView,
+    position: &Position,
+    deadline: Instant,
+) -> Option<Result<(), String>> {
+    let deadline = deadline.min(Instant::now() + CATCH_UP_TIMEOUT);
     loop {
         let status: BackupStatus = match client.forward(&primary.api_address, &Method::GET, "/backups", None).await {
             Ok((StatusCode::NOT_FOUND, _)) => return None,
@@ -160,11 +165,11 @@ async fn archived(client: &Client, primary: &MemberView, position: &Position, un
         if status.stored.is_some_and(|stored| stored.contains(position)) {
             return Some(Ok(()));
         }
-        if Instant::now() >= until {
-            let silent = format!("`regent archive` on {} is still uploading, or is not running", primary.name);
-            return Some(Err(if status.trouble.is_empty() { silent } else { status.trouble }));
+        if Instant::now() >= deadline {
+            let fallback = format!("`regent archive` on {} is still uploading, or is not running", primary.name);
+            return Some(Err(if status.trouble.is_empty() { fallback } else { status.trouble }));
         }
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -186,17 +191,15 @@ fn names<'a>(members: impl Iterator<Item = &'a MemberView>) -> String {
     members.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-// === impl Summary ===
-
 impl Summary {
     fn of(view: &ClusterView, message: &str) -> Self {
-        let troubled = view.members.iter().filter(|member| !member.why_not.is_empty());
+        let unhealthy = view.members.iter().filter(|member| !member.why_not.is_empty());
         Self {
             message: format!("{}: {message}", view.name),
             stopped: view.stopped,
             primary: primary(view).map(|member| member.name.clone()),
             unreachable: view.members.iter().filter(|member| is_unreachable(member)).map(|member| member.name.clone()).collect(),
-            warnings: troubled.map(|member| format!("{}: {}", member.name, member.why_not)).collect(),
+            warnings: unhealthy.map(|member| format!("{}: {}", member.name, member.why_not)).collect(),
             ..Self::default()
         }
     }

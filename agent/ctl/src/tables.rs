@@ -12,31 +12,30 @@ use regent_core::{EngineKind, MemberId};
 /// All phases in their order.
 const PHASES: [&str; 6] = ["detect", "fence", "freeze", "choose", "promote", "publish"];
 
-/// The cluster: a headline, its members, what stands against things.
+/// The output of `regentctl list`: a headline, the members and any warnings.
 pub(crate) fn cluster(view: &ClusterView) -> String {
-    let mut table = start(&["MEMBER", "ROLE", "EPOCH", "POSITION", "LAG", "LEASE", "SYNC", "WHY NOT"]);
+    let mut table = new_table(&["MEMBER", "ROLE", "EPOCH", "POSITION", "LAG", "LEASE", "SYNC", "WHY NOT"]);
     for member in &view.members {
         table.add_row(row(member, view));
     }
     let estimate = view.estimated_failover_ms().map(|ms| format!("estimated failover time: {:.1} s\n", ms as f64 / 1000.0));
-    format!("{}\n{table}\n{}{}{}", headline(view), estimate.unwrap_or_default(), warnings(view), authorities(view))
+    format!("{}\n{table}\n{}{}{}", headline(view), estimate.unwrap_or_default(), warnings(view), ca_rotation_note(view))
 }
 
-/// While the CA is changed.
-fn authorities(view: &ClusterView) -> &'static str {
-    let two = view.members.iter().filter_map(|member| member.certificate.as_ref()).any(|has| has.believes.len() > 1);
-    if two { "members trust two CAs: 'regentctl certs' shows the progress of the rotation\n" } else { "" }
+fn ca_rotation_note(view: &ClusterView) -> &'static str {
+    let is_rotating = view.members.iter().filter_map(|member| member.certificate.as_ref()).any(|cert| cert.believes.len() > 1);
+    if is_rotating { "members trust two CAs: 'regentctl certs' shows the progress of the rotation\n" } else { "" }
 }
 
-/// What a person should mend though all works, a line each.
+/// One line per warning. Warnings need attention although the cluster works.
 fn warnings(view: &ClusterView) -> String {
-    let of = |member: &MemberView| {
-        member.warnings.iter().map(|words| format!("warning: {}: {words}\n", member.name)).collect::<String>()
+    let lines_of = |member: &MemberView| {
+        member.warnings.iter().map(|text| format!("warning: {}: {text}\n", member.name)).collect::<String>()
     };
-    view.members.iter().map(of).collect()
+    view.members.iter().map(lines_of).collect()
 }
 
-/// One line about the whole.
+/// A summary of the cluster's state.
 pub(crate) fn headline(view: &ClusterView) -> String {
     let engine = view.engine.map_or("not created", EngineKind::as_str);
     let serving = Serving::of(view);
@@ -78,9 +77,9 @@ pub(crate) fn not_serving(serving: &Serving) -> String {
     format!("no writable primary: {} [{}]", serving.message, serving.reason)
 }
 
-/// Appointments and switchovers that were given up, oldest first.
+/// Promotions and aborted switchovers, oldest first.
 pub(crate) fn history(view: &ClusterView) -> String {
-    let mut table = start(&["EPOCH", "TIME", "PRIMARY", "FORMER", "REASON", "OUTCOME", "GAP", "PHASES", "LOST", "WHY"]);
+    let mut table = new_table(&["EPOCH", "TIME", "PRIMARY", "FORMER", "REASON", "OUTCOME", "GAP", "PHASES", "LOST", "WHY"]);
     for entry in &view.history {
         let time = i64::try_from(entry.at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
         let color = if matches!(entry.outcome, Outcome::Failed | Outcome::GivenUp) { Color::Red } else { Color::Reset };
@@ -89,11 +88,11 @@ pub(crate) fn history(view: &ClusterView) -> String {
             Cell::new(time.map_or_else(String::new, |time| time.to_string())),
             Cell::new(name(view, entry.member)),
             Cell::new(entry.former.map_or_else(String::new, |former| name(view, former))),
-            Cell::new(word(&entry.reason)),
-            Cell::new(word(&entry.outcome)).fg(color),
+            Cell::new(variant_name(&entry.reason)),
+            Cell::new(variant_name(&entry.outcome)).fg(color),
             number(milliseconds(entry.until_writable_ms())),
             Cell::new(phases(entry)),
-            number(if entry.lost == 0 { "0".to_owned() } else { amount(entry.lost, view) }),
+            number(if entry.lost == 0 { "0".to_owned() } else { log_amount(entry.lost, view) }),
             Cell::new(&entry.why),
         ]);
     }
@@ -118,20 +117,20 @@ pub(crate) fn milliseconds(ms: f64) -> String {
     }
 }
 
-/// Name of a member, its id where it is not known any more.
+/// The member's name, or its ID if it is no longer in the cluster.
 pub(crate) fn name(view: &ClusterView, id: MemberId) -> String {
-    let unknown = || if id.is_outside() { "the source server".to_owned() } else { id.to_string() };
+    let unknown = || if id.is_source() { "the source server".to_owned() } else { id.to_string() };
     view.members.iter().find(|member| member.id == id).map_or_else(unknown, |member| member.name.clone())
 }
 
-/// The word that JSON uses for a value of an enum without fields.
-pub(crate) fn word(value: &impl serde::Serialize) -> String {
+/// The JSON name of a unit enum variant.
+pub(crate) fn variant_name(value: &impl serde::Serialize) -> String {
     serde_json::to_value(value).ok().and_then(|value| value.as_str().map(str::to_owned)).unwrap_or_default()
 }
 
-/// Who belongs to the cluster, and where.
+/// The members with their Raft roles and addresses.
 pub(crate) fn members(view: &ClusterView) -> String {
-    let mut table = start(&["ID", "MEMBER", "RAFT", "PEER", "API", "DATABASE"]);
+    let mut table = new_table(&["ID", "MEMBER", "RAFT", "PEER", "API", "DATABASE"]);
     for member in &view.members {
         table.add_row([
             member.id.to_string(),
@@ -145,26 +144,26 @@ pub(crate) fn members(view: &ClusterView) -> String {
     format!("{table}\n")
 }
 
-/// Who shows which certificate, and whom it believes.
+/// Each member's certificate and trusted CAs.
 pub(crate) fn certificates(view: &ClusterView) -> String {
-    let mut table = start(&["MEMBER", "EXPIRES", "CA", "TRUSTS"]);
+    let mut table = new_table(&["MEMBER", "EXPIRES", "CA", "TRUSTS"]);
     for member in &view.members {
         let Some(certificate) = &member.certificate else {
             table.add_row([member.name.as_str(), "", "", "unknown: its agent is unreachable or of an older release"]);
             continue;
         };
-        let ends = i64::try_from(certificate.ends).ok().and_then(|ends| jiff::Timestamp::from_second(ends).ok());
-        let believes = certificate.believes.join(", ");
-        let ends = ends.map_or_else(String::new, |ends| ends.to_string());
-        table.add_row([&member.name, &ends, &certificate.signed_by, &believes]);
+        let expiry = i64::try_from(certificate.ends).ok().and_then(|expiry| jiff::Timestamp::from_second(expiry).ok());
+        let trusted = certificate.believes.join(", ");
+        let expiry = expiry.map_or_else(String::new, |expiry| expiry.to_string());
+        table.add_row([&member.name, &expiry, &certificate.signed_by, &trusted]);
     }
     format!("{table}\n")
 }
 
 /// Base backups or dumps, oldest first. Only base backups are verified.
-pub(crate) fn bases(bases: &[BaseStatus], are_dumps: bool) -> String {
-    let [kind, verified, no] = if are_dumps { ["DUMP", "", ""] } else { ["BACKUP", "VERIFIED", "no"] };
-    let mut table = start(&[kind, "TIME", "BY", "SIZE", "STORED", verified, "HISTORY"]);
+pub(crate) fn backups(bases: &[BaseStatus], are_dumps: bool) -> String {
+    let [kind, verified, unverified] = if are_dumps { ["DUMP", "", ""] } else { ["BACKUP", "VERIFIED", "no"] };
+    let mut table = new_table(&[kind, "TIME", "BY", "SIZE", "STORED", verified, "HISTORY"]);
     for base in bases {
         let at = i64::try_from(base.at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
         table.add_row([
@@ -174,7 +173,7 @@ pub(crate) fn bases(bases: &[BaseStatus], are_dumps: bool) -> String {
             Cell::new(&base.member),
             number(bytes(base.bytes)),
             number(bytes(base.stored)),
-            Cell::new(if base.verified { "yes" } else { no }),
+            Cell::new(if base.verified { "yes" } else { unverified }),
             Cell::new(&base.founding),
         ]);
     }
@@ -182,9 +181,9 @@ pub(crate) fn bases(bases: &[BaseStatus], are_dumps: bool) -> String {
     unusable.fold(format!("{table}\n"), |text, base| format!("{text}{} cannot be restored: {}\n", base.id, base.unusable))
 }
 
-/// How replicas stand against the primary.
+/// The results of the replicas' consistency checks.
 pub(crate) fn verify<'a>(members: impl Iterator<Item = &'a MemberView>) -> String {
-    let mut table = start(&["MEMBER", "LAST MATCH", "CURRENT PASS", "REMARKS"]);
+    let mut table = new_table(&["MEMBER", "LAST MATCH", "CURRENT PASS", "REMARKS"]);
     for member in members {
         let Some(verify) = &member.verify else {
             table.add_row([member.name.as_str(), "", "", "unknown: its agent is unreachable or of an older release"]);
@@ -195,11 +194,11 @@ pub(crate) fn verify<'a>(members: impl Iterator<Item = &'a MemberView>) -> Strin
         let pass = verify.progress.map(|progress| format!("{:.0} %", progress * 100.0));
         let pass = [pass, verify.table.clone()].into_iter().flatten().collect::<Vec<_>>().join(", ");
         let differs = verify.differences.iter().map(|found| format!("DIFFERS: {}: {}", found.table, found.then));
-        let unproven = verify.unproven.iter().map(|one| format!("not compared: {}: {}", one.table, one.why));
-        let waits = (!verify.waits.is_empty()).then(|| verify.waits.clone());
-        let words = differs.chain(waits).chain(unproven).collect::<Vec<_>>().join("\n");
+        let skipped = verify.unproven.iter().map(|one| format!("not compared: {}: {}", one.table, one.why));
+        let waiting = (!verify.waits.is_empty()).then(|| verify.waits.clone());
+        let remarks = differs.chain(waiting).chain(skipped).collect::<Vec<_>>().join("\n");
         let color = if verify.differences.is_empty() { Color::Reset } else { Color::Red };
-        table.add_row([Cell::new(&member.name), Cell::new(at), Cell::new(pass), Cell::new(words).fg(color)]);
+        table.add_row([Cell::new(&member.name), Cell::new(at), Cell::new(pass), Cell::new(remarks).fg(color)]);
     }
     format!("{table}\n")
 }
@@ -211,19 +210,19 @@ fn row(member: &MemberView, view: &ClusterView) -> Vec<Cell> {
             (role.as_str().to_owned(), Color::Green)
         }
         (role, ServerStatus::Running) => (role.as_str().to_owned(), Color::Reset),
-        (role, server) => (format!("{} ({})", role.as_str(), word(&server)), Color::Red),
+        (role, server) => (format!("{} ({})", role.as_str(), variant_name(&server)), Color::Red),
     };
     let lag = match (member.lag, member.lag_ms) {
-        (Some(lag), Some(ms)) => format!("{}, {}", amount(lag, view), milliseconds(ms as f64)),
-        (Some(lag), None) => amount(lag, view),
+        (Some(lag), Some(ms)) => format!("{}, {}", log_amount(lag, view), milliseconds(ms as f64)),
+        (Some(lag), None) => log_amount(lag, view),
         (None, Some(ms)) => milliseconds(ms as f64),
         (None, None) => String::new(),
     };
-    let is_unheard = view.leader.is_none() && member.server == ServerStatus::Unknown && member.why_not.is_empty();
-    let words = [member.standing.as_str(), if is_unheard { "no status without a Raft leader" } else { &member.why_not }];
-    let mut why = words.into_iter().filter(|word| !word.is_empty()).collect::<Vec<_>>().join(": ");
+    let has_no_status = view.leader.is_none() && member.server == ServerStatus::Unknown && member.why_not.is_empty();
+    let parts = [member.standing.as_str(), if has_no_status { "no status without a Raft leader" } else { &member.why_not }];
+    let mut reason = parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ");
     if let Some(progress) = member.reclone_progress {
-        why = format!("copying, {:.0} %  {why}", progress * 100.0).trim_end().to_owned();
+        reason = format!("copying, {:.0} %  {reason}", progress * 100.0).trim_end().to_owned();
     }
     vec![
         Cell::new(&member.name),
@@ -233,11 +232,11 @@ fn row(member: &MemberView, view: &ClusterView) -> Vec<Cell> {
         number(lag),
         number(member.lease_ms.map(|ms| milliseconds(ms as f64)).unwrap_or_default()),
         Cell::new(if member.in_sync_set { "yes" } else { "" }),
-        Cell::new(&why).fg(if why.is_empty() { Color::Reset } else { Color::Yellow }),
+        Cell::new(&reason).fg(if reason.is_empty() { Color::Reset } else { Color::Yellow }),
     ]
 }
 
-fn amount(amount: u64, view: &ClusterView) -> String {
+fn log_amount(amount: u64, view: &ClusterView) -> String {
     if view.engine != Some(EngineKind::Postgres) {
         return format!("{amount} txn");
     }
@@ -260,14 +259,14 @@ fn number(text: String) -> Cell {
     Cell::new(text).set_alignment(CellAlignment::Right)
 }
 
-/// Rows with text that others wrote. Control characters become spaces, so that it cannot drive the terminal.
+/// A table of untrusted text. Control characters become spaces, so that it cannot inject escape sequences.
 pub(crate) fn plain<const N: usize>(header: [&str; N], rows: &[[String; N]]) -> String {
-    let mut table = start(&header);
+    let mut table = new_table(&header);
     table.add_rows(rows.iter().map(|row| row.iter().map(|cell| crate::terminal::line(cell))));
     table.trim_fmt()
 }
 
-fn start(header: &[&str]) -> Table {
+fn new_table(header: &[&str]) -> Table {
     let mut table = Table::new();
     table.load_style(NOTHING).set_content_arrangement(ContentArrangement::Disabled).set_header(header);
     if std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty()) {

@@ -1,4 +1,4 @@
-//! Keeps foreign text from driving the terminal. A table name or a server's message can contain any character.
+//! Prevents escape sequence injection. A table name or a server's message can contain any character.
 //!
 //! For table output, the client passes each reply through [`clean_reply`], so no command sees a control character. JSON output
 //! keeps the text and escapes it. Messages on stderr go through [`note`] in both formats.
@@ -14,7 +14,7 @@ pub(crate) fn line(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
-/// The same, but keeps line breaks.
+/// Like [`line()`], but keeps line breaks.
 pub(crate) fn lines(text: &str) -> String {
     text.replace(|c: char| c.is_control() && c != '\n', " ")
 }

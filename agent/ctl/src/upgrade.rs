@@ -2,7 +2,7 @@
 //! duration.
 
 use regent_client::Method;
-use regent_core::backup::{RestoreWish, UpgradeStep, maker};
+use regent_core::backup::{RestoreAction, UpgradeStep, backup_member};
 use regent_core::requests::Restore;
 use serde_json::json;
 
@@ -10,38 +10,37 @@ use crate::args::{Output, Upgrade};
 use crate::change::confirm;
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::restore::{follow, plan_of, words};
+use crate::restore::{follow, message_of, plan_of};
 
-/// `regentctl upgrade`
-pub(crate) async fn run(client: &Client, wish: &Upgrade, output: Output) -> Result<(), Failure> {
+pub(crate) async fn run(client: &Client, args: &Upgrade, output: Output) -> Result<(), Failure> {
     let view = client.cluster().await?;
-    let by = match &wish.member {
+    let runner = match &args.member {
         Some(member) => crate::member::find(&view, member)?,
         None => {
-            let by = maker(&view).and_then(|id| view.members.iter().find(|member| member.id == id));
-            by.ok_or_else(|| Failure::Refused("no member can run the upgrade".to_owned()))?
+            let runner = backup_member(&view).and_then(|id| view.members.iter().find(|member| member.id == id));
+            runner.ok_or_else(|| Failure::Refused("no member can run the upgrade".to_owned()))?
         }
     };
-    let there = client.to(&[&by.api_address]);
-    let to = RestoreWish::Upgrade(if wish.rehearse { UpgradeStep::Rehearse } else { UpgradeStep::Begin });
+    let agent = client.for_members(&[&runner.api_address]);
+    let to = RestoreAction::Upgrade(if args.rehearse { UpgradeStep::Rehearse } else { UpgradeStep::Begin });
     let request = |dry_run| json!(Restore { dry_run, ..to.clone().into() });
-    let plan = there.change(Method::POST, "/restore", &request(true)).await?;
-    if wish.dry_run {
-        return crate::print(output, &plan, || words(&plan));
+    let plan = agent.change(Method::POST, "/restore", &request(true)).await?;
+    if args.dry_run {
+        return crate::print(output, &plan, || message_of(&plan));
     }
     if output == Output::Table {
         println!("{}", plan_of(&plan));
     }
-    if !wish.rehearse {
-        let question = format!("Upgrade {} on {} now? Writes are unavailable meanwhile.", view.name, by.name);
-        confirm(wish.yes, &question)?;
+    if !args.rehearse {
+        let question = format!("Upgrade {} on {} now? Writes are unavailable meanwhile.", view.name, runner.name);
+        confirm(args.yes, &question)?;
     }
-    let begun = there.change(Method::POST, "/restore", &request(false)).await?;
-    if wish.no_wait {
-        return crate::print(output, &begun, || words(&begun));
+    let reply = agent.change(Method::POST, "/restore", &request(false)).await?;
+    if args.no_wait {
+        return crate::print(output, &reply, || message_of(&reply));
     }
-    let status = follow(&there, output).await?;
-    if output == Output::Table && !wish.rehearse {
+    let status = follow(&agent, output).await?;
+    if output == Output::Table && !args.rehearse {
         println!(
             "{} now has {}, and the replicas are being recloned. Run ANALYZE in each database. Check the data, then confirm \
              with `regentctl restore --done` or roll back with `regentctl restore --undo`",

@@ -18,19 +18,18 @@ use crate::member::find;
 use crate::tables;
 use crate::terminal;
 
-/// Time between two looks while a comparison is under way.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// One replica, for programs.
+/// One replica in the JSON output.
 #[derive(Debug, Serialize)]
-struct Line<'a> {
+struct ReplicaResult<'a> {
     id: MemberId,
     name: &'a str,
-    /// `None`: its agent does not tell.
+    /// `None` if its agent does not report it.
     verify: Option<&'a VerifyView>,
 }
 
-/// Shows how the replicas stand, after a new comparison if one is wanted.
+/// Prints the replicas' consistency status. With `now` or `wait`, starts a new check first.
 pub(crate) async fn run(
     client: &Client,
     member: Option<&str>,
@@ -42,67 +41,71 @@ pub(crate) async fn run(
     let only = member.map(|member| find(&view, member).map(|member| member.id)).transpose()?;
     if now || wait.is_some() {
         let before = view;
-        let begun = client
+        let reply = client
             .change(Method::POST, "/verify", &json!(requests::Verify { member: only.map(|only| only.to_string()) }))
             .await?;
-        for failed in begun["failed"].as_array().into_iter().flatten() {
+        for failed in reply["failed"].as_array().into_iter().flatten() {
             terminal::note(&format!("regentctl: {}", failed.as_str().unwrap_or_default()));
         }
         view = match wait {
-            Some(limit) => ended(client, &before, only, limit).await?,
+            Some(timeout) => wait_for_results(client, &before, only, timeout).await?,
             None => client.cluster().await?,
         };
     }
-    let lines: Vec<Line<'_>> = replicas(&view, only).map(Line::of).collect();
-    crate::print(output, &lines, || tables::verify(replicas(&view, only)))?;
-    let differ = replicas(&view, only).filter(|member| verify(member).is_some_and(|verify| !verify.differences.is_empty()));
-    let names: Vec<&str> = differ.map(|member| member.name.as_str()).collect();
+    let results: Vec<ReplicaResult<'_>> = replicas(&view, only).map(ReplicaResult::of).collect();
+    crate::print(output, &results, || tables::verify(replicas(&view, only)))?;
+    let mismatched =
+        replicas(&view, only).filter(|member| verify_status(member).is_some_and(|verify| !verify.differences.is_empty()));
+    let names: Vec<&str> = mismatched.map(|member| member.name.as_str()).collect();
     if wait.is_some() && !names.is_empty() {
         return Err(Failure::Refused(format!("not equal to the primary: {}", names.join(", "))));
     }
     Ok(())
 }
 
-/// Until each replica is proven equal anew, or differs.
-async fn ended(client: &Client, before: &ClusterView, only: Option<MemberId>, limit: Duration) -> Result<ClusterView, Failure> {
-    let end = Instant::now() + limit;
-    let proven = |view: &ClusterView, id| {
-        view.members.iter().find(|member| member.id == id).and_then(verify).and_then(|verify| verify.proven_at_ms)
+/// Waits until each replica has passed a new check or is found to differ.
+async fn wait_for_results(
+    client: &Client,
+    before: &ClusterView,
+    only: Option<MemberId>,
+    timeout: Duration,
+) -> Result<ClusterView, Failure> {
+    let deadline = Instant::now() + timeout;
+    let last_match = |view: &ClusterView, id| {
+        view.members.iter().find(|member| member.id == id).and_then(verify_status).and_then(|verify| verify.proven_at_ms)
     };
     loop {
-        // One that does not answer now may be back in a moment.
+        // Ignore errors, because the member may be unreachable only briefly.
         if let Ok(view) = client.cluster().await {
-            let is_over = |member: &MemberView| {
-                let Some(verify) = verify(member) else { return false };
-                let new = verify.proven_at_ms > proven(before, member.id);
+            let is_finished = |member: &MemberView| {
+                let Some(verify) = verify_status(member) else { return false };
+                let new = verify.proven_at_ms > last_match(before, member.id);
                 verify.progress.is_none() && (new || !verify.differences.is_empty())
             };
-            if replicas(&view, only).all(is_over) {
+            if replicas(&view, only).all(is_finished) {
                 return Ok(view);
             }
         }
-        if Instant::now() >= end {
+        if Instant::now() >= deadline {
             return Err(Failure::Unknown(format!(
-                "the check did not finish within {limit:?} and continues: see 'regentctl verify'"
+                "the check did not finish within {timeout:?} and continues: see 'regentctl verify'"
             )));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 fn replicas(view: &ClusterView, only: Option<MemberId>) -> impl Iterator<Item = &MemberView> {
-    let compared = |member: &&MemberView| member.role != Role::Witness && view.primary != Some(member.id);
-    view.members.iter().filter(compared).filter(move |member| only.is_none_or(|only| only == member.id))
+    let is_replica = |member: &&MemberView| member.role != Role::Witness && view.primary != Some(member.id);
+    view.members.iter().filter(is_replica).filter(move |member| only.is_none_or(|only| only == member.id))
 }
 
-fn verify(member: &MemberView) -> Option<&VerifyView> {
+fn verify_status(member: &MemberView) -> Option<&VerifyView> {
     member.verify.as_deref()
 }
 
-// === impl Line ===
-
-impl<'a> Line<'a> {
+impl<'a> ReplicaResult<'a> {
     fn of(member: &'a MemberView) -> Self {
-        Self { id: member.id, name: &member.name, verify: verify(member) }
+        Self { id: member.id, name: &member.name, verify: verify_status(member) }
     }
 }

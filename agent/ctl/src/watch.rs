@@ -18,34 +18,34 @@ use crate::client::Client;
 use crate::failure::Failure;
 use crate::{tables, terminal};
 
-/// Keys without Enter and without echo, until dropped.
-struct Keys {
-    before: Option<Termios>,
+/// Reads key presses without line buffering or echo. Restores the terminal when dropped.
+struct Keyboard {
+    saved_modes: Option<Termios>,
     pressed: mpsc::Receiver<u8>,
 }
 
-/// Until q, Ctrl-C, or the reader of the lines goes away.
+/// Runs until the user presses q or Ctrl-C, or stdout is closed.
 pub(crate) async fn watch(client: &Client, interval: Duration, output: Output) -> Result<(), Failure> {
     let in_place = std::io::stdout().is_terminal() && output == Output::Table;
-    let mut keys = in_place.then(Keys::open);
+    let mut keys = in_place.then(Keyboard::open);
     let mut last = String::new();
     loop {
-        let look = tokio::select! {
-            look = client.cluster() => look,
-            () = end(keys.as_mut()) => return Ok(()),
+        let status = tokio::select! {
+            status = client.cluster() => status,
+            () = wait_for_quit(keys.as_mut()) => return Ok(()),
         };
-        let written = if in_place { refresh(&look, interval) } else { line(&look, &mut last, output) };
+        let written = if in_place { refresh(&status, interval) } else { print_if_changed(&status, &mut last, output) };
         if written.is_err() {
             return Ok(());
         }
         tokio::select! {
             () = sleep(interval) => {}
-            () = end(keys.as_mut()) => return Ok(()),
+            () = wait_for_quit(keys.as_mut()) => return Ok(()),
         }
     }
 }
 
-async fn end(keys: Option<&mut Keys>) {
+async fn wait_for_quit(keys: Option<&mut Keyboard>) {
     let quit = async {
         match keys {
             Some(keys) => while !matches!(keys.pressed.recv().await, Some(b'q' | b'Q' | 3) | None) {},
@@ -58,28 +58,28 @@ async fn end(keys: Option<&mut Keys>) {
     }
 }
 
-fn refresh(look: &Result<ClusterView, Failure>, interval: Duration) -> std::io::Result<()> {
-    let text = match look {
+fn refresh(status: &Result<ClusterView, Failure>, interval: Duration) -> std::io::Result<()> {
+    let text = match status {
         Ok(view) => tables::cluster(view),
         Err(failure) => terminal::lines(&format!("{failure}\n")),
     };
     let text = format!("{text}{}", terminal::details_hint(&text).unwrap_or_default());
     let mut out = std::io::stdout().lock();
-    // Home, each line cleared to its end, the rest of the screen cleared: no flicker.
+    // To avoid flicker, move the cursor home, clear each line to its end, and then clear the rest of the screen.
     write!(out, "\x1b[H{}\x1b[K\n\x1b[Kevery {interval:?}, q quits\x1b[J", text.trim_end().replace('\n', "\x1b[K\n"))?;
     out.flush()
 }
 
-fn line(look: &Result<ClusterView, Failure>, last: &mut String, output: Output) -> std::io::Result<()> {
-    let text = match look {
-        Ok(view) => change(view),
+fn print_if_changed(status: &Result<ClusterView, Failure>, last: &mut String, output: Output) -> std::io::Result<()> {
+    let text = match status {
+        Ok(view) => state_line(view),
         Err(failure) => terminal::line(&failure.to_string()),
     };
     if text == *last {
         return Ok(());
     }
     let mut out = std::io::stdout().lock();
-    match (output, look) {
+    match (output, status) {
         (Output::Json, Ok(view)) => writeln!(out, "{}", terminal::json(&serde_json::json!(view).to_string()))?,
         (Output::Json, Err(_)) => writeln!(out, "{}", serde_json::json!({ "error": text }))?,
         (Output::Table, _) => writeln!(out, "{} {text}", jiff::Timestamp::now())?,
@@ -93,8 +93,8 @@ fn line(look: &Result<ClusterView, Failure>, last: &mut String, output: Output) 
     out.flush()
 }
 
-/// What counts as a change: roles, states, phases and words, not positions and times.
-fn change(view: &ClusterView) -> String {
+/// The line that is compared between polls. It has roles, states, phases and messages, but no positions or times.
+fn state_line(view: &ClusterView) -> String {
     let primary = view.primary.map_or_else(|| "none".to_owned(), |primary| tables::name(view, primary));
     let phase = match &view.phase {
         None => "-",
@@ -104,7 +104,7 @@ fn change(view: &ClusterView) -> String {
         Some(Phase::Vacated { .. }) => "vacated",
     };
     let members = view.members.iter().map(|member| {
-        let mut text = format!("{}={}/{}", member.name, member.role.as_str(), tables::word(&member.server));
+        let mut text = format!("{}={}/{}", member.name, member.role.as_str(), tables::variant_name(&member.server));
         if !member.why_not.is_empty() {
             text.push_str(&format!(" ({})", member.why_not));
         }
@@ -113,43 +113,41 @@ fn change(view: &ClusterView) -> String {
     format!(
         "epoch={} primary={primary} phase={phase} mode={} paused={} {} | {}",
         view.epoch.0,
-        tables::word(&view.sync.mode),
+        tables::variant_name(&view.sync.mode),
         view.paused,
         members.collect::<Vec<_>>().join(" "),
         view.status
     )
 }
 
-// === impl Keys ===
-
-impl Keys {
+impl Keyboard {
     fn open() -> Self {
-        let before = tcgetattr(std::io::stdin()).ok();
-        if let Some(mut modes) = before.clone() {
+        let saved_modes = tcgetattr(std::io::stdin()).ok();
+        if let Some(mut modes) = saved_modes.clone() {
             modes.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
-            // Without it keys need Enter: still usable.
+            // If this fails, keys need Enter, which is still usable.
             let _ = tcsetattr(std::io::stdin(), OptionalActions::Now, &modes);
         }
         let _ = write!(std::io::stdout(), "\x1b[2J\x1b[?25l");
         let (sender, pressed) = mpsc::channel(16);
-        // Ends with the process: a read of the terminal cannot be called back.
+        // The thread ends with the process, because a terminal read cannot be cancelled.
         std::thread::spawn(move || {
             for byte in std::io::stdin().lock().bytes().map_while(Result::ok) {
                 if sender.blocking_send(byte).is_err() {
                     return;
                 }
             }
-            // A closed input is no wish to end.
+            // Keep the sender alive, so that a closed stdin does not quit the command.
             std::thread::park();
         });
-        Self { before, pressed }
+        Self { saved_modes, pressed }
     }
 }
 
-impl Drop for Keys {
+impl Drop for Keyboard {
     fn drop(&mut self) {
-        if let Some(before) = &self.before {
-            let _ = tcsetattr(std::io::stdin(), OptionalActions::Now, before);
+        if let Some(modes) = &self.saved_modes {
+            let _ = tcsetattr(std::io::stdin(), OptionalActions::Now, modes);
         }
         let _ = writeln!(std::io::stdout(), "\x1b[?25h");
     }

@@ -1,4 +1,4 @@
-//! What `regentctl backup` says where it can show nothing.
+//! Errors of `regentctl backup`.
 
 #[allow(dead_code, reason = "little of it is needed here")]
 #[path = "../../api/tests/support/fake.rs"]
@@ -7,7 +7,7 @@ mod fake;
 use std::process::{Command, Output};
 use std::sync::Arc;
 
-use fake::Fake;
+use fake::FakeAgent;
 use regent_api::{Api, ApiOptions, Metrics};
 
 fn regentctl(arguments: &[&str]) -> Output {
@@ -15,18 +15,18 @@ fn regentctl(arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn an_unknown_word_is_a_wrong_usage_and_a_cluster_without_a_primary_has_no_backups_to_show() {
+fn backup_fails_on_unknown_subcommand_or_without_a_primary() {
     assert_eq!(regentctl(&["backup", "lst"]).status.code(), Some(2));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("runtime");
-    let fake = Fake::new();
+    let fake = FakeAgent::new();
     fake.with(|world| world.cluster.primary = None);
     let metrics = Arc::new(Metrics::register(&Metrics::registry("shop", "db-1").expect("labels")).expect("figures"));
     let api = {
-        let _inside = runtime.enter();
+        let _guard = runtime.enter();
         let options = ApiOptions::new("127.0.0.1:0".parse().expect("address"));
         Api::start(options, Arc::new(fake), metrics).expect("the API starts")
     };
-    let asked = regentctl(&["--address", &api.address().to_string(), "backup", "status"]);
-    let said = String::from_utf8_lossy(&asked.stderr).into_owned();
-    assert!(asked.status.code() == Some(1) && said.contains("no writable primary"), "{said}");
+    let output = regentctl(&["--address", &api.address().to_string(), "backup", "status"]);
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.code() == Some(1) && stderr.contains("no writable primary"), "{stderr}");
 }

@@ -1,4 +1,4 @@
-//! A cluster's Secret on its way through `regentctl`, as `kubectl get` gives it and `kubectl replace` takes it.
+//! CA and password rotation with `--secret`, which filters a Secret between `kubectl get` and `kubectl replace`.
 
 #[allow(dead_code, reason = "little of it is needed here")]
 #[path = "../../api/tests/support/fake.rs"]
@@ -10,13 +10,12 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use fake::Fake;
+use fake::FakeAgent;
 use regent_api::{Api, ApiOptions, Metrics};
 use regent_core::view::CertificateView;
 use serde_json::{Value, json};
 
-/// Runs a command on the Secret.
-fn pass(address: &str, command: &[&str], secret: &Value) -> Output {
+fn run_on_secret(address: &str, command: &[&str], secret: &Value) -> Output {
     let mut child = Command::new(env!("CARGO_BIN_EXE_regentctl"))
         .args(["--address", address])
         .args(command)
@@ -32,35 +31,36 @@ fn pass(address: &str, command: &[&str], secret: &Value) -> Output {
     child.wait_with_output().expect("regentctl runs")
 }
 
-fn changed(output: &Output) -> Value {
+fn output_secret(output: &Output) -> Value {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     serde_json::from_slice(&output.stdout).expect("a Secret and nothing else")
 }
 
-fn text(secret: &Value, name: &str) -> String {
+fn data_value(secret: &Value, name: &str) -> String {
     let bytes = STANDARD.decode(secret["data"][name].as_str().expect("a value")).expect("base64");
     String::from_utf8(bytes).expect("text")
 }
 
-fn keys(secret: &Value) -> Vec<String> {
-    let mut keys: Vec<String> = regent_certs::cas(&text(secret, "ca.crt")).expect("CAs").into_iter().map(|ca| ca.key).collect();
+fn ca_keys(secret: &Value) -> Vec<String> {
+    let mut keys: Vec<String> =
+        regent_certs::parse_cas(&data_value(secret, "ca.crt")).expect("CAs").into_iter().map(|ca| ca.key).collect();
     keys.dedup();
     keys
 }
 
-/// All members show and believe these.
-fn members_have(fake: &Fake, believes: &[String]) {
-    let view = CertificateView { ends: 4_000_000_000, signed_by: believes[0].clone(), believes: believes.to_vec() };
+/// Makes all members trust these CAs, and present a certificate issued by the first.
+fn set_member_cas(fake: &FakeAgent, trusted: &[String]) {
+    let view = CertificateView { ends: 4_000_000_000, signed_by: trusted[0].clone(), believes: trusted.to_vec() };
     fake.with(|world| world.cluster.members.iter_mut().for_each(|member| member.certificate = Some(Box::new(view.clone()))));
 }
 
 #[test]
-fn a_secret_gets_a_new_ca_in_two_steps_and_new_passwords_before_the_old_ones() {
+fn secret_rotation_replaces_ca_in_two_steps_and_prepends_passwords() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("runtime");
-    let fake = Fake::new();
+    let fake = FakeAgent::new();
     let metrics = Arc::new(Metrics::register(&Metrics::registry("shop", "db-1").expect("labels")).expect("figures"));
     let api = {
-        let _inside = runtime.enter();
+        let _guard = runtime.enter();
         Api::start(ApiOptions::new("127.0.0.1:0".parse().expect("address")), Arc::new(fake.clone()), metrics)
             .expect("the API starts")
     };
@@ -70,22 +70,22 @@ fn a_secret_gets_a_new_ca_in_two_steps_and_new_passwords_before_the_old_ones() {
     let data = json!({ "ca.crt": file("ca.pem"), "ca.key": file("ca.key"), "admin": STANDARD.encode("old"), "replication": STANDARD.encode("old") });
     let secret = json!({ "kind": "Secret", "metadata": { "name": "shop-regent", "resourceVersion": "7" }, "data": data });
 
-    let old = keys(&secret);
-    members_have(&fake, &old);
-    let both = changed(&pass(&address, &["certs", "rotate"], &secret));
+    let old = ca_keys(&secret);
+    set_member_cas(&fake, &old);
+    let both = output_secret(&run_on_secret(&address, &["certs", "rotate"], &secret));
     assert!(both["metadata"]["resourceVersion"] == "7" && both["data"]["ca.key"] != secret["data"]["ca.key"]);
-    let new = keys(&both)[0].clone();
-    assert!(new != old[0] && keys(&both).contains(&old[0]));
+    let new = ca_keys(&both)[0].clone();
+    assert!(new != old[0] && ca_keys(&both).contains(&old[0]));
 
-    let early = pass(&address, &["certs", "rotate"], &both);
-    let said = String::from_utf8_lossy(&early.stderr).into_owned();
-    assert_eq!((early.status.code(), early.stdout.len()), (Some(1), 0), "{said}");
-    assert!(said.contains(&format!("db-2 presents a certificate of CA {}, not of {new}", old[0])), "{said}");
+    let early = run_on_secret(&address, &["certs", "rotate"], &both);
+    let stderr = String::from_utf8_lossy(&early.stderr).into_owned();
+    assert_eq!((early.status.code(), early.stdout.len()), (Some(1), 0), "{stderr}");
+    assert!(stderr.contains(&format!("db-2 presents a certificate of CA {}, not of {new}", old[0])), "{stderr}");
 
-    members_have(&fake, &[new.clone(), old[0].clone()]);
-    assert_eq!(keys(&changed(&pass(&address, &["certs", "rotate"], &both))), [new]);
+    set_member_cas(&fake, &[new.clone(), old[0].clone()]);
+    assert_eq!(ca_keys(&output_secret(&run_on_secret(&address, &["certs", "rotate"], &both))), [new]);
 
-    let renewed = changed(&pass(&address, &["passwords", "rotate"], &secret));
-    let admin = text(&renewed, "admin");
-    assert!(admin.ends_with("\nold\n") && admin != text(&renewed, "replication"), "two lines, and others in each");
+    let renewed = output_secret(&run_on_secret(&address, &["passwords", "rotate"], &secret));
+    let admin = data_value(&renewed, "admin");
+    assert!(admin.ends_with("\nold\n") && admin != data_value(&renewed, "replication"), "two lines, and others in each");
 }

@@ -31,43 +31,42 @@ pub use base_backups::terminate;
 use jiff::{SignedDuration, Timestamp};
 use primary::PrimaryTasks;
 pub use process::ArchiverProcess;
-use regent_archive::{Agent, JournalArchive, Place, Store, fork};
+use regent_archive::{Agent, BackupHistory, JournalArchive, Repository, fork};
 use regent_core::backup::Drill;
 use regent_core::message::Role;
 use regent_core::state::Phase;
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{EngineKind, Position, Reason};
-use regent_node::config::source::Source;
+use regent_node::config::source::ConfigSource;
 use regent_node::config::{Backup, Config};
 use regent_node::logs::LogFormat;
 use regent_node::state::{backup_history, backup_status};
 use regent_node::{clock, logs, pod};
 use regent_sys::fs::{self, OpenOptions};
 use rustix::fs::{FlockOperation, flock};
-use status::Status;
+use status::StatusWriter;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep_until};
 
-/// Between two looks at a lock that another process has.
-const LOCKED: Duration = Duration::from_secs(1);
+const LOCK_RETRY: Duration = Duration::from_secs(1);
 /// Between two attempts to reach an agent that has never answered.
 const AGENT_RETRY: Duration = Duration::from_secs(1);
 /// Between two attempts to upload the last commits before a shutdown.
 const TAIL_RETRY: Duration = Duration::from_secs(5);
-/// In a pod, between two looks at settings that cannot be used.
-const UNUSABLE: Duration = Duration::from_secs(15);
+/// Between two attempts to load an unusable configuration in a pod.
+const CONFIG_RETRY: Duration = Duration::from_secs(15);
 
-/// Between two questions of a replica's process to the primary's.
-const ASKS: Duration = Duration::from_secs(10);
-/// An older agent does not tell when it has asked its server, but it has within this.
-const ASKED: SignedDuration = SignedDuration::from_secs(3);
+/// How often a replica's archiver polls the primary's backup status.
+const PRIMARY_POLL: Duration = Duration::from_secs(10);
+/// Assumed age of a position from an older agent, which does not report when it queried its server.
+const MAX_POSITION_AGE: SignedDuration = SignedDuration::from_secs(3);
 
 // Arguments of `regent archive`.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    source: Source,
+    source: ConfigSource,
     /// Set the log format. RUST_LOG sets the log level.
     #[arg(long, value_enum, default_value_t = LogFormat::Text, env = "REGENT_LOG_FORMAT")]
     log_format: LogFormat,
@@ -76,43 +75,41 @@ pub struct Args {
     beside: bool,
 }
 
-struct Archive {
+struct Archiver {
     config: Config,
     data: PathBuf,
     backup: Backup,
-    /// When the store's options were changed last.
-    changed: Vec<Option<SystemTime>>,
-    _alone: fs::File,
-    store: Store,
+    /// Modification times of the repository's options file and key file.
+    mtimes: Vec<Option<SystemTime>>,
+    _lock: fs::File,
+    store: Repository,
     agent: Agent,
-    serves: Option<PrimaryTasks>,
+    primary: Option<PrimaryTasks>,
     /// The backup history of the last round. A restore or a fork changes it.
     last_history: Option<String>,
     /// The agent's last answer. The final upload may come after the agent has exited.
     last_view: Option<ClusterView>,
-    source: Source,
-    /// When the primary's process was asked how far it is.
-    followed: Option<Instant>,
-    maker: BaseBackups,
-    status: Status,
+    source: ConfigSource,
+    /// When the primary's backup status was last polled.
+    polled_at: Option<Instant>,
+    backups: BaseBackups,
+    status: StatusWriter,
 }
 
-/// The signals that end this process in order.
-struct End {
+/// The signals that request a clean shutdown.
+struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
-/// Why a run is over.
 #[derive(PartialEq, Eq)]
 enum StopCause {
-    /// Nobody wants it any more.
-    Ended,
-    /// The store's options are others now.
-    Changed,
+    /// A stop signal arrived, or the parent process exited.
+    Shutdown,
+    /// The repository's options file or key file changed.
+    Reload,
 }
 
-/// `regent archive`.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     let parent = rustix::process::getppid();
     let orphaned = || args.beside && rustix::process::getppid() != parent;
@@ -121,28 +118,28 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     // One thread, and a few that read files and compress: memory stays the same.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(8).build()?;
     LocalSet::new().block_on(&runtime, async {
-        let mut end = End::listen()?;
-        // A container that ends would take the pod's readiness with it; and what is wrong may be mended while this runs.
-        let mut home = args.source.is_pod().then(pod::state_dir);
+        let mut signals = StopSignals::listen()?;
+        // In a pod, errors are retried: exiting would make the pod unready, and the cause may be fixed meanwhile.
+        let mut exchange = args.source.is_pod().then(pod::state_dir);
         loop {
             let opened = tokio::select! {
-                opened = Archive::open(&args.source) => opened,
-                () = end.comes() => return Ok(()),
+                opened = Archiver::open(&args.source) => opened,
+                () = signals.recv() => return Ok(()),
             };
             match opened {
-                Ok(archive) => {
-                    home = Some(archive.config.exchange().to_owned());
-                    if Box::pin(archive.run(&mut end, &orphaned)).await? == StopCause::Ended {
+                Ok(archiver) => {
+                    exchange = Some(archiver.config.exchange().to_owned());
+                    if Box::pin(archiver.run(&mut signals, &orphaned)).await? == StopCause::Shutdown {
                         return Ok(());
                     }
                 }
                 Err(error) => {
-                    let Some(home) = &home else { return Err(error) };
+                    let Some(exchange) = &exchange else { return Err(error) };
                     tracing::error!("{error:#}");
-                    status::record_failure(home, &format!("{error:#}")).await;
+                    status::record_failure(exchange, &format!("{error:#}")).await;
                     tokio::select! {
-                        () = tokio::time::sleep(UNUSABLE) => {}
-                        () = end.comes() => return Ok(()),
+                        () = tokio::time::sleep(CONFIG_RETRY) => {}
+                        () = signals.recv() => return Ok(()),
                     }
                 }
             }
@@ -150,40 +147,38 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     })
 }
 
-/// Of the files with the store's options and keys. A Secret is mounted behind a link, which changes with it.
-fn last_change(backup: &Backup) -> Vec<Option<SystemTime>> {
-    let changed = |path: &PathBuf| {
-        let found = fs::metadata(path.join("..data")).or_else(|_| fs::metadata(path));
-        found.and_then(|found| found.modified()).ok()
+/// Modification times of the options file and key file. A mounted Secret changes through its `..data` symlink.
+fn option_mtimes(backup: &Backup) -> Vec<Option<SystemTime>> {
+    let mtime = |path: &PathBuf| {
+        let meta = fs::metadata(path.join("..data")).or_else(|_| fs::metadata(path));
+        meta.and_then(|meta| meta.modified()).ok()
     };
-    [&backup.options_file, &backup.key_file].into_iter().flatten().map(changed).collect()
+    [&backup.options_file, &backup.key_file].into_iter().flatten().map(mtime).collect()
 }
 
-/// One process stores the log of a member. It is let go by its end.
-async fn alone(directory: &Path) -> anyhow::Result<fs::File> {
+/// Takes the lock that allows one archiver per member. It is released when the process exits.
+async fn lock_archiver(directory: &Path) -> anyhow::Result<fs::File> {
     const REMEDY: &str = "the agent's user and this user need a shared directory: set `exchange` in the configuration";
     let path = directory.join("archive.lock");
     fs::create_dir_all(directory).with_context(|| format!("cannot create {}: {REMEDY}", directory.display()))?;
     let file = OpenOptions::new().write(true).create(true).mode(0o660).open(&path);
     let file = file.with_context(|| format!("cannot write {}: {REMEDY}", path.display()))?;
-    let mut told = false;
+    let mut warned = false;
     while flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
-        if !std::mem::replace(&mut told, true) {
+        if !std::mem::replace(&mut warned, true) {
             tracing::warn!(path = %path.display(), "Waiting for another `regent archive` of this member to exit");
         }
-        tokio::time::sleep(LOCKED).await;
+        tokio::time::sleep(LOCK_RETRY).await;
     }
     Ok(file)
 }
 
-// === impl End ===
-
-impl End {
+impl StopSignals {
     fn listen() -> std::io::Result<Self> {
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 
-    async fn comes(&mut self) {
+    async fn recv(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}
             _ = self.interrupt.recv() => {}
@@ -191,10 +186,8 @@ impl End {
     }
 }
 
-// === impl Archive ===
-
-impl Archive {
-    async fn open(source: &Source) -> anyhow::Result<Self> {
+impl Archiver {
+    async fn open(source: &ConfigSource) -> anyhow::Result<Self> {
         let config = source.load_for_backups()?;
         let missing = || {
             Reason::ConfigInvalid
@@ -209,93 +202,94 @@ impl Archive {
             })?
             .data_dir
             .clone();
-        let log = if config.engine == EngineKind::Postgres { data.join("pg_wal") } else { data.clone() };
-        let changed = last_change(&backup);
-        let store = Store::open(&backup.settings());
+        let log_dir = if config.engine == EngineKind::Postgres { data.join("pg_wal") } else { data.clone() };
+        let mtimes = option_mtimes(&backup);
+        let store = Repository::open(&backup.settings());
         if let Err(error) = &store {
             // Otherwise an archiver that cannot start would look like none at all.
             status::record_failure(config.exchange(), &error.to_string()).await;
         }
         let store = store?;
         Ok(Self {
-            _alone: alone(config.exchange()).await?,
+            _lock: lock_archiver(config.exchange()).await?,
             agent: Agent::new(config.listen.host, config.listen.api)?,
-            maker: BaseBackups::new(source, &backup, &config, &store),
-            status: Status::new(config.exchange(), (&data, log), &store).of_member(&config.member.name, backup.interval_s),
-            serves: None,
+            backups: BaseBackups::new(source, &backup, &config, &store),
+            status: StatusWriter::new(config.exchange(), (&data, log_dir), &store)
+                .with_member(&config.member.name, backup.interval_s),
+            primary: None,
             last_history: None,
             last_view: None,
             source: source.clone(),
-            followed: None,
+            polled_at: None,
             config,
             data,
             backup,
-            changed,
+            mtimes,
             store,
         })
     }
 
-    async fn run(mut self, end: &mut End, orphaned: impl Fn() -> bool) -> anyhow::Result<StopCause> {
+    async fn run(mut self, signals: &mut StopSignals, orphaned: impl Fn() -> bool) -> anyhow::Result<StopCause> {
         tracing::info!(store = self.store.url(), "Archiving the WAL or binlog whenever this member is primary");
-        let mut over = StopCause::Ended;
-        let _restores = restores::Serving::start(&self.source, self.config.exchange());
+        let mut cause = StopCause::Shutdown;
+        let _restores = restores::RestoreWorker::start(&self.source, self.config.exchange());
         let journal = JournalArchive::open(&self.store, &self.config.cluster);
         let journal = tokio::task::spawn_local(crate::journal::keep_archiving(journal, self.config.exchange().to_owned()));
         while !orphaned() {
-            // A backup or a restore that is being made has read its own.
-            if !self.maker.is_busy() && last_change(&self.backup) != self.changed {
+            // A running backup or restore has loaded its own copy of the options.
+            if !self.backups.is_busy() && option_mtimes(&self.backup) != self.mtimes {
                 tracing::info!("Reloading the changed repository options");
-                over = StopCause::Changed;
+                cause = StopCause::Reload;
                 break;
             }
-            // A tenth is left for the upload: the interval is what may be lost.
+            // The interval is the RPO, so a tenth of it is reserved for the upload.
             let next = Instant::now() + Duration::from_secs(self.backup.interval_s) / 10 * 9;
             let round = async {
-                let done = self.round().await;
+                let result = self.round().await;
                 self.status.check_permissions(&self.config.cluster);
-                self.status.trouble(done.err().map(|error| format!("{error:#}")));
+                self.status.set_log_error(result.err().map(|error| format!("{error:#}")));
                 self.status.write().await;
-                self.rest(next).await;
+                self.idle_until(next).await;
             };
             tokio::select! {
                 () = round => {}
-                () = end.comes() => break,
+                () = signals.recv() => break,
             }
         }
         journal.abort();
-        self.maker.end();
-        if over == StopCause::Ended {
+        self.backups.stop();
+        if cause == StopCause::Shutdown {
             self.finish().await;
         }
-        Ok(over)
+        Ok(cause)
     }
 
-    /// Until the next round. What is found out about the store meanwhile is told at once.
-    async fn rest(&mut self, next: Instant) {
+    /// Sleeps until the next round. Retention reports that arrive meanwhile are published at once.
+    async fn idle_until(&mut self, next: Instant) {
         // With a long `interval_s`, neither the first contact with the agent nor a failed final upload may wait for it.
         let (has_tail, has_view) = (self.final_position().is_some(), self.last_view.is_some());
-        let is_urgent = has_tail || self.serves.as_ref().is_some_and(PrimaryTasks::suspects_fork);
+        let is_urgent = has_tail || self.primary.as_ref().is_some_and(PrimaryTasks::suspects_fork);
         let retry = if has_view { is_urgent.then_some(TAIL_RETRY) } else { Some(AGENT_RETRY) };
         let next = retry.map_or(next, |pause| next.min(Instant::now() + pause));
         loop {
-            let news = async {
-                match self.serves.as_mut().and_then(|serves| serves.keeper.as_mut()) {
-                    Some(keeper) => keeper.comes().await,
+            let report = async {
+                match self.primary.as_mut().and_then(|tasks| tasks.retention.as_mut()) {
+                    Some(retention) => retention.next_report().await,
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
                 () = sleep_until(next) => return,
-                () = shutdown::announced(self.config.exchange()), if !has_tail => return,
-                news = news => self.status.look(news),
+                () = shutdown::await_final_position(self.config.exchange()), if !has_tail => return,
+                report = report => self.status.apply_report(report),
             }
             self.status.write().await;
         }
     }
 
     async fn round(&mut self) -> anyhow::Result<()> {
-        let asked = Timestamp::now();
-        let view = self.look().await;
+        let polled_at = Timestamp::now();
+        let view = self.fetch_view().await;
         if self.upload_tail().await? {
             return Ok(());
         }
@@ -303,39 +297,41 @@ impl Archive {
         if view.cluster_id.is_empty() {
             return Ok(());
         }
-        let history = self.history(&view);
+        let history = self.history_id(&view);
         if self.last_history.replace(history.clone()).is_some_and(|before| before != history) {
-            self.status.begins_anew();
-            self.maker.begins_anew();
-            self.serves = None;
+            self.status.reset();
+            self.backups.reset();
+            self.primary = None;
         }
-        self.status.writes_to(history);
+        self.status.set_history(history);
         let me = view.named(&self.config.member.name);
-        // Without a lease another server may acknowledge writes by now: nothing can be said of what is complete.
+        // Without a lease, another server may be acknowledging writes, so the archive cannot be declared complete.
         if me.is_some_and(|me| view.primary == Some(me.id) && me.role == Role::Primary && !me.writable) {
             return Ok(());
         }
-        let serving = me.and_then(|me| held(&view, me, asked)).map(|(held, at)| self.serving(&view, view.epoch, held, at));
+        let primary = me
+            .and_then(|me| primary_position(&view, me, polled_at))
+            .map(|(position, at)| self.primary_info(&view, view.epoch, position, at));
         self.record_unreported(&view).await;
         if !view.stopped {
-            self.maker.tend(&view, me.map(|me| me.id), &mut self.status).await;
+            self.backups.tick(&view, me.map(|me| me.id), &mut self.status).await;
         }
-        let Some(serving) = serving else {
-            self.status.rests();
-            self.serves = None;
-            self.follow(&view).await;
+        let Some(primary) = primary else {
+            self.status.set_replica();
+            self.primary = None;
+            self.poll_primary(&view).await;
             return Ok(());
         };
-        if let Some(tasks) = &mut self.serves {
-            self.status.host_trouble(tasks.host.check(&view).await);
-            if fs::remove_file(self.config.exchange().join(backup_status::RESCAN)).is_ok() {
+        if let Some(tasks) = &mut self.primary {
+            self.status.set_host_problem(tasks.host.check(&view).await);
+            if fs::remove_file(self.config.exchange().join(backup_status::RESCAN_FILE)).is_ok() {
                 tasks.rescan();
             }
         }
-        self.serve(&view, &serving).await
+        self.primary_round(&view, &primary).await
     }
 
-    async fn look(&mut self) -> anyhow::Result<ClusterView> {
+    async fn fetch_view(&mut self) -> anyhow::Result<ClusterView> {
         let view = self.agent.cluster().await?;
         if !view.cluster_id.is_empty() {
             self.last_view = Some(view.clone());
@@ -345,42 +341,42 @@ impl Archive {
 
     /// Records the drills, dumps and scrubs that failed before they could do so themselves, or were killed.
     async fn record_unreported(&mut self, view: &ClusterView) {
-        let place = Place::open(&self.store, &view.name, &self.history(view));
-        for (task, why) in [self.maker.dumps.reap(), self.maker.scrubs.reap()].into_iter().flatten() {
-            crate::backup::report::record(&place, task, &self.config, Some(&anyhow::Error::msg(why))).await;
+        let history = BackupHistory::open(&self.store, &view.name, &self.history_id(view));
+        for (task, reason) in [self.backups.dumps.reap(), self.backups.scrubs.reap()].into_iter().flatten() {
+            crate::backup::report::record(&history, task, &self.config, Some(&anyhow::Error::msg(reason))).await;
         }
-        let Some(failed) = self.maker.drills.reap() else { return };
-        if place.last_drill().await.ok().flatten().is_none_or(|last| last.at_ms < failed.at_ms) {
+        let Some(failed) = self.backups.drills.reap() else { return };
+        if history.last_drill().await.ok().flatten().is_none_or(|last| last.at_ms < failed.at_ms) {
             let error = anyhow::anyhow!(failed.error.clone());
-            crate::restore::record_failure(&place, Drill { member: self.config.member.name.clone(), ..failed }, &error).await;
+            crate::restore::record_failure(&history, Drill { member: self.config.member.name.clone(), ..failed }, &error).await;
         }
     }
 
-    /// A replica keeps of its own log what the store lacks: it may be the next primary.
-    async fn follow(&mut self, view: &ClusterView) {
-        if self.followed.is_some_and(|at| at.elapsed() < ASKS) {
+    /// Polls the primary's archive position. A replica retains unarchived WAL or binlog because it may be promoted.
+    async fn poll_primary(&mut self, view: &ClusterView) {
+        if self.polled_at.is_some_and(|at| at.elapsed() < PRIMARY_POLL) {
             return;
         }
-        self.followed = Some(Instant::now());
+        self.polled_at = Some(Instant::now());
         let primary =
             view.members.iter().find(|member| Some(member.id) == view.primary && member.name != self.config.member.name);
         let Some(Ok(agent)) = primary.map(|primary| Agent::at(&primary.api_address)) else { return };
-        let (Ok(told), own) = (agent.backups().await, self.history(view)) else { return };
-        if told.history != own
-            && fork::is_fork_of(&told.history, fork::root(&own))
-            && let Err(error) = backup_history::enter(self.config.exchange(), &told.history)
+        let (Ok(report), own) = (agent.backups().await, self.history_id(view)) else { return };
+        if report.history != own
+            && fork::is_fork_of(&report.history, fork::root(&own))
+            && let Err(error) = backup_history::enter(self.config.exchange(), &report.history)
         {
             tracing::warn!(%error, "Cannot record the primary's new backup history");
         }
-        self.status.follow(told);
+        self.status.follow(report);
     }
 }
 
-/// What this member holds and since when, if it serves.
-fn held(view: &ClusterView, me: &MemberView, asked: Timestamp) -> Option<(Position, Timestamp)> {
-    let serves =
+/// This member's position and when it was read, if it is the serving primary.
+fn primary_position(view: &ClusterView, me: &MemberView, polled_at: Timestamp) -> Option<(Position, Timestamp)> {
+    let is_primary =
         view.primary == Some(me.id) && view.phase == Some(Phase::Serving) && me.role == Role::Primary && me.epoch == view.epoch;
-    let held_at = me.held_ms.and_then(clock::instant);
-    let asked = held_at.unwrap_or_else(|| asked.checked_sub(ASKED).unwrap_or(asked)).min(asked);
-    Some((me.held.clone().filter(|_| serves)?, asked))
+    let read_at = me.held_ms.and_then(clock::from_unix_ms);
+    let polled_at = read_at.unwrap_or_else(|| polled_at.checked_sub(MAX_POSITION_AGE).unwrap_or(polled_at)).min(polled_at);
+    Some((me.held.clone().filter(|_| is_primary)?, polled_at))
 }

@@ -36,7 +36,7 @@ fn cgroups(mount: &Path, membership: &str) -> Vec<Memory> {
     .collect()
 }
 
-/// Of the lines `name number …` with one of these names.
+/// Sums the numbers in the lines `name number …` that have one of these names.
 fn sum(text: &str, names: &[&str]) -> u64 {
     let named = text.lines().filter_map(|line| line.split_once(' ')).filter(|(name, _)| names.contains(name));
     named.filter_map(|(_, rest)| rest.split_whitespace().next()?.parse::<u64>().ok()).sum()

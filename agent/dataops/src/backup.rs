@@ -15,11 +15,11 @@ pub(crate) mod stream;
 
 use anyhow::Context as _;
 use jiff::Timestamp;
-use regent_archive::{Agent, Founding, Place, Store, StoreSettings, Task, fork};
+use regent_archive::{Agent, BackupHistory, HistoryRecord, Repository, StoreSettings, Task, fork};
 use regent_core::{MemberId, Reason};
 use regent_engine::Donor;
 use regent_node::config::Config;
-use regent_node::config::source::Source;
+use regent_node::config::source::ConfigSource;
 use regent_node::state::backup_history;
 use regent_supervisor::cluster_marker;
 
@@ -29,7 +29,7 @@ use crate::{free_space, scratch};
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    source: Source,
+    source: ConfigSource,
     #[command(flatten)]
     store: StoreArgs,
     /// Take a full backup, even if `backup.full_every_days` allows an incremental one.
@@ -37,7 +37,6 @@ pub struct Args {
     full: bool,
 }
 
-/// `regent backup`.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     block_on(async {
         let mut config = args.source.load_for_backups()?;
@@ -46,68 +45,68 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         {
             *days = 0;
         }
-        backup(args, &config).await.inspect_err(|error| report::leave_failure(config.exchange(), error))
+        backup(args, &config).await.inspect_err(|error| report::save_failure(config.exchange(), error))
     })
 }
 
 /// What a base backup or a dump reads, and where it goes.
-struct Route {
-    store: Store,
-    history: String,
-    place: Place,
+struct Endpoints {
+    store: Repository,
+    history_id: String,
+    history: BackupHistory,
     donor: Donor,
     me: MemberId,
 }
 
 async fn backup(args: &Args, config: &Config) -> anyhow::Result<()> {
-    let Route { store, history, place, donor, me } = route(&args.store.settings(config)?, config).await?;
+    let Endpoints { store, history_id, history, donor, me } = endpoints(&args.store.settings(config)?, config).await?;
     scratch::check_unused(config, scratch::BASE)?;
-    let made = base::make(config, me, &donor, &place).await;
-    report::leave(config.exchange(), &store);
-    let current = identity::current_history(config).await.filter(|current| *current != history);
-    if let (Ok(base), Some(fork)) = (&made, current.filter(|current| fork::root(current) == fork::root(&history))) {
-        place.delete_base(base).await?;
+    let result = base::create(config, me, &donor, &history).await;
+    report::save_requests(config.exchange(), &store);
+    let current = identity::current_history(config).await.filter(|current| *current != history_id);
+    if let (Ok(base), Some(fork)) = (&result, current.filter(|current| fork::root(current) == fork::root(&history_id))) {
+        history.delete_base(base).await?;
         anyhow::bail!(Reason::BackupForked.tag(format!("the cluster moved to the backup history {fork} meanwhile: try again")));
     }
-    report::record(&place, Task::Backup, config, made.as_ref().err()).await;
-    made.map(drop)
+    report::record(&history, Task::Backup, config, result.as_ref().err()).await;
+    result.map(drop)
 }
 
 /// `regent dump create`.
-pub(crate) async fn dump(source: &Source) -> anyhow::Result<()> {
+pub(crate) async fn dump(source: &ConfigSource) -> anyhow::Result<()> {
     let config = &source.load_for_backups()?;
     let backup = config.backup.as_ref().with_context(|| Reason::ConfigInvalid.tag("a dump needs the `backup` section"))?;
-    let Route { place, donor, me, .. } = route(&backup.settings(), config).await?;
+    let Endpoints { history, donor, me, .. } = endpoints(&backup.settings(), config).await?;
     scratch::check_unused(config, scratch::BASE)?;
-    let made = logical::make(config, me, &donor, &place).await;
-    if !made.as_ref().is_err_and(anyhow::Error::is::<Cancelled>) {
-        report::record(&place, Task::Dump, config, made.as_ref().err()).await;
+    let result = logical::create(config, me, &donor, &history).await;
+    if !result.as_ref().is_err_and(anyhow::Error::is::<Cancelled>) {
+        report::record(&history, Task::Dump, config, result.as_ref().err()).await;
     }
-    made
+    result
 }
 
-async fn route(settings: &StoreSettings, config: &Config) -> anyhow::Result<Route> {
-    if let Some(why) = config.base_backup_refusal().filter(|_| config.witness) {
-        anyhow::bail!(Reason::WrongMember.tag(why));
+async fn endpoints(settings: &StoreSettings, config: &Config) -> anyhow::Result<Endpoints> {
+    if let Some(reason) = config.base_backup_refusal().filter(|_| config.witness) {
+        anyhow::bail!(Reason::WrongMember.tag(reason));
     }
     let database = config.database.as_ref().with_context(|| Reason::WrongMember.tag("a witness has no database to back up"))?;
-    let store = Store::open(settings)?.with_limits(config.backup_limits());
+    let store = Repository::open(settings)?.with_limits(config.backup_limits());
     store.check().await?;
     let id = (!config.witness).then(|| cluster_id(&database.data_dir)).transpose()?;
     let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await?;
     let me = view.named(&config.member.name).filter(|_| !view.cluster_id.is_empty());
     let me = me.context("this member has not joined its cluster yet")?.id;
     let id = backup_history::current(config.exchange(), id.as_ref().unwrap_or(&view.cluster_id), view.life);
-    let founding = Founding { cluster: config.cluster.clone(), id, engine: config.engine, at: Timestamp::now() };
-    let place = Place::open(&store, &founding.cluster, &founding.id);
-    place.found(&founding).await?;
+    let record = HistoryRecord { cluster: config.cluster.clone(), id, engine: config.engine, at: Timestamp::now() };
+    let history = BackupHistory::open(&store, &record.cluster, &record.id);
+    history.initialize(&record).await?;
     let (donor, me) = if config.witness {
         remote::donor(&view, config.engine, me)?
     } else {
-        let bytes = free_space::size_of(&database.data_dir, config.engine).ok();
+        let bytes = free_space::copy_size(&database.data_dir, config.engine).ok();
         (Donor { member: me, host: "127.0.0.1".to_owned(), port: database.port, bytes, keeps_log: true, stream: None }, me)
     };
-    Ok(Route { store, history: founding.id, place, donor, me })
+    Ok(Endpoints { store, history_id: record.id, history, donor, me })
 }
 
 fn cluster_id(data: &std::path::Path) -> anyhow::Result<String> {

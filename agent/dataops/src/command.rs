@@ -24,12 +24,12 @@ pub(crate) struct StoreArgs {
 }
 
 impl StoreArgs {
-    pub(crate) fn given(&self) -> Option<StoreSettings> {
+    pub(crate) fn explicit_settings(&self) -> Option<StoreSettings> {
         Some(StoreSettings { store: self.url.clone()?, options_file: self.options.clone(), key_file: self.key.clone() })
     }
 
     pub(crate) fn settings(&self, config: &Config) -> anyhow::Result<StoreSettings> {
-        match (self.given(), &config.backup) {
+        match (self.explicit_settings(), &config.backup) {
             (Some(given), _) => Ok(given),
             (None, Some(backup)) => {
                 Ok(StoreSettings { key_file: self.key.clone().or_else(|| backup.key_file.clone()), ..backup.settings() })
@@ -44,13 +44,13 @@ impl StoreArgs {
 
 /// Runs an interactive command.
 pub(crate) fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
-    let control = logs::start(LogFormat::Text);
+    let set_level = logs::start(LogFormat::Text);
     if std::env::var_os("RUST_LOG").is_none() {
-        // How it goes is told in its own words; the log is for whoever asks for it.
-        control("error").map_err(anyhow::Error::msg)?;
+        // Commands print their own progress. RUST_LOG enables the full log.
+        set_level("error").map_err(anyhow::Error::msg)?;
     }
     regent_consensus::tls::install_provider();
-    // One thread: the private server is bound to the one that starts it.
+    // Single-threaded, because a temporary server exits with the thread that started it.
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
 }
 

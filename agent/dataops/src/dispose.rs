@@ -5,15 +5,15 @@ use std::path::PathBuf;
 
 use anyhow::bail;
 use jiff::{SignedDuration, Timestamp};
-use regent_archive::layout::cluster_and_life;
-use regent_archive::{Disposable, DisposalLog, Error, Place, Store, StoreSettings};
+use regent_archive::layout::split_history_id;
+use regent_archive::{BackupHistory, Disposable, DisposalLog, Error, Repository, StoreSettings};
 use regent_core::Reason;
 use regent_journal::disposal::{Disposal, parse_deadline};
 use regent_journal::{Entry, Event};
 
 const DAY_MS: u64 = 86_400_000;
-/// A daily run meets the last backup within this time after its deadline. A clock that has jumped rarely does.
-const ON_TIME: SignedDuration = SignedDuration::from_hours(48);
+/// A daily run reaches the last backup within this time after its deadline. A larger delay suggests a clock jump.
+const MAX_OVERDUE: SignedDuration = SignedDuration::from_hours(48);
 
 // Arguments of `regent dispose`.
 #[derive(clap::Args)]
@@ -47,14 +47,13 @@ pub struct Args {
     json: bool,
 }
 
-/// One run of the deadline.
-pub(crate) struct Run<'a> {
-    pub(crate) store: &'a Store,
+pub(crate) struct DisposalRun<'a> {
+    pub(crate) store: &'a Repository,
     pub(crate) cluster: &'a str,
     pub(crate) histories: &'a [String],
     /// The backup history to which this process archives.
     pub(crate) archiving: Option<&'a str>,
-    /// Stands in the records as their member.
+    /// Recorded as the member name in the disposal records.
     pub(crate) author: &'a str,
     pub(crate) after_days: u32,
     pub(crate) dry_run: bool,
@@ -62,13 +61,12 @@ pub(crate) struct Run<'a> {
     pub(crate) trusts_clock: bool,
 }
 
-/// `regent dispose`.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     crate::command::block_on(async {
         let settings = StoreSettings { store: args.store.clone(), options_file: args.store_options.clone(), key_file: None };
-        let store = &Store::open(&settings)?;
-        let all = store.foundings(&args.cluster).await?.into_iter().map(|founding| founding.id).collect();
-        let run = Run {
+        let store = &Repository::open(&settings)?;
+        let all = store.histories(&args.cluster).await?.into_iter().map(|record| record.id).collect();
+        let run = DisposalRun {
             store,
             cluster: &args.cluster,
             histories: &Vec::from_iter(select(all, args.cluster_id.as_deref())?),
@@ -96,23 +94,23 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     })
 }
 
-impl Run<'_> {
+impl DisposalRun<'_> {
     /// Returns the disposals, and whether they leave no backup.
     pub(crate) async fn apply(&self, now: Timestamp) -> anyhow::Result<(Vec<Disposal>, bool)> {
-        // Both clocks must say that the deadline has passed. Reading the repository's takes a write.
+        // The deadline must have passed on both the local and the repository's clock. Reading the latter requires a write.
         let now = if self.dry_run { now } else { now.min(self.store.clock(self.cluster).await?) };
         let cutoff = now.checked_sub(SignedDuration::from_hours(24 * i64::from(self.after_days))).unwrap_or(Timestamp::MIN);
         let mut planned = Vec::new();
         for history in self.histories {
-            let place = Place::open(self.store, self.cluster, history);
-            planned.push(Box::pin(place.disposable(cutoff, self.archiving == Some(history))).await);
+            let backups = BackupHistory::open(self.store, self.cluster, history);
+            planned.push(Box::pin(backups.disposable(cutoff, self.archiving == Some(history))).await);
         }
         self.check(&planned.iter().flatten().collect::<Vec<_>>(), cutoff, now)?;
-        let is_empty = planned.iter().flatten().all(|found| !found.leaves_bases && found.log_since.is_none());
+        let is_empty = planned.iter().flatten().all(|plan| !plan.leaves_bases && plan.log_since.is_none());
         let (mut disposals, mut failure) = (Vec::new(), None);
-        for (history, found) in self.histories.iter().zip(planned) {
+        for (history, plan) in self.histories.iter().zip(planned) {
             // A damaged history must not keep the others beyond the deadline.
-            match async { self.apply_to(history, &found?, cutoff, now).await }.await {
+            match async { self.apply_to(history, &plan?, cutoff, now).await }.await {
                 Ok(disposal) => disposals.extend(disposal),
                 Err(error) => failure = Some(anyhow::Error::from(error).context(format!("backup history {history}"))),
             }
@@ -123,7 +121,7 @@ impl Run<'_> {
     /// Refuses what the operator is unlikely to mean, before anything is deleted.
     fn check(&self, planned: &[&Disposable], cutoff: Timestamp, now: Timestamp) -> anyhow::Result<()> {
         let (days, mut reasons) = (self.after_days, Vec::new());
-        let dependents: Vec<String> = planned.iter().flat_map(|found| &found.dependents).map(ToString::to_string).collect();
+        let dependents: Vec<String> = planned.iter().flat_map(|plan| &plan.dependents).map(ToString::to_string).collect();
         if !dependents.is_empty() && !self.with_dependents {
             reasons.push(format!(
                 "these backups are younger than {days} days, but need a full backup that is older: {}. Add --with-dependents to \
@@ -131,8 +129,8 @@ impl Run<'_> {
                 dependents.join(", ")
             ));
         }
-        let newest = planned.iter().filter_map(|found| found.newest).max().filter(|_| !self.trusts_clock);
-        if let Some(newest) = newest.filter(|newest| cutoff.duration_since(*newest) > ON_TIME) {
+        let newest = planned.iter().filter_map(|plan| plan.newest).max().filter(|_| !self.trusts_clock);
+        if let Some(newest) = newest.filter(|newest| cutoff.duration_since(*newest) > MAX_OVERDUE) {
             reasons.push(format!(
                 "this would delete the last backup, of {newest:.0}, and a directory cannot confirm this host's clock. If it is \
                  {now:.0} now, add --trust-clock"
@@ -145,30 +143,31 @@ impl Run<'_> {
     async fn apply_to(
         &self,
         history: &str,
-        found: &Disposable,
+        plan: &Disposable,
         cutoff: Timestamp,
         now: Timestamp,
     ) -> Result<Option<Disposal>, Error> {
-        let (place, log) = (Place::open(self.store, self.cluster, history), DisposalLog::open(self.store, self.cluster));
+        let (backups, log) =
+            (BackupHistory::open(self.store, self.cluster, history), DisposalLog::open(self.store, self.cluster));
         let mut disposal = Disposal {
             history: history.to_owned(),
             after_days: self.after_days,
-            bases: found.bases.iter().map(ToString::to_string).collect(),
-            dumps: found.dumps.iter().map(ToString::to_string).collect(),
-            log_objects: found.log_objects,
-            bytes: found.bytes,
-            overdue_ms: found.log_since.map(ms).filter(|since_ms| since_ms + DAY_MS < ms(cutoff)),
+            bases: plan.bases.iter().map(ToString::to_string).collect(),
+            dumps: plan.dumps.iter().map(ToString::to_string).collect(),
+            log_objects: plan.log_objects,
+            bytes: plan.bytes,
+            overdue_ms: plan.log_since.map(ms).filter(|since_ms| since_ms + DAY_MS < ms(cutoff)),
             finished: false,
         };
-        let is_notable = !found.is_empty() || disposal.overdue_ms.is_some();
+        let is_notable = !plan.is_empty() || disposal.overdue_ms.is_some();
         if is_notable && !self.dry_run {
-            if !found.is_empty() {
+            if !plan.is_empty() {
                 self.record(&log, ms(now), &disposal).await?;
-                place.dispose(found).await?;
+                backups.dispose(plan).await?;
             }
             disposal.finished = true;
             // An overdue log alone is recorded once a day.
-            if !found.is_empty() || log.list(ms(now).saturating_sub(DAY_MS) * 1000).await?.is_empty() {
+            if !plan.is_empty() || log.list(ms(now).saturating_sub(DAY_MS) * 1000).await?.is_empty() {
                 self.record(&log, ms(now), &disposal).await?;
             }
         }
@@ -188,8 +187,8 @@ fn ms(at: Timestamp) -> u64 {
 
 /// The backup histories of one cluster, out of all with its name.
 fn select(mut histories: BTreeSet<String>, cluster_id: Option<&str>) -> anyhow::Result<BTreeSet<String>> {
-    histories.retain(|history| cluster_id.is_none_or(|id| cluster_and_life(history).0 == id));
-    let ids: BTreeSet<&str> = histories.iter().map(|history| cluster_and_life(history).0).collect();
+    histories.retain(|history| cluster_id.is_none_or(|id| split_history_id(history).0 == id));
+    let ids: BTreeSet<&str> = histories.iter().map(|history| split_history_id(history).0).collect();
     let ids = Vec::from_iter(ids);
     match ids.len() {
         0 => bail!(Reason::InvalidRequest.tag("the repository has no such cluster: check --store, --cluster and --cluster-id")),
@@ -200,24 +199,27 @@ fn select(mut histories: BTreeSet<String>, cluster_id: Option<&str>) -> anyhow::
 
 #[cfg(test)]
 mod tests {
-    use regent_archive::{Founding, Manifest};
+    use regent_archive::{HistoryRecord, Manifest};
     use regent_core::{EngineKind, Position};
 
     use super::*;
 
     #[tokio::test]
-    async fn a_clock_that_is_a_year_ahead_deletes_nothing_young() {
+    async fn clock_a_year_ahead_deletes_no_recent_backup() {
         let [repository, data] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let url = format!("file://{}", repository.path().display());
-        let store = &Store::open(&StoreSettings { store: url, ..StoreSettings::default() }).unwrap();
-        let (place, engine) = (Place::open(store, "shop", "id"), EngineKind::Mysql);
+        let store = &Repository::open(&StoreSettings { store: url, ..StoreSettings::default() }).unwrap();
+        let (backups, engine) = (BackupHistory::open(store, "shop", "id"), EngineKind::Mysql);
         let day = |number: i64| Timestamp::now() + SignedDuration::from_hours(24 * number);
-        place.found(&Founding { cluster: "shop".to_owned(), id: "id".to_owned(), engine, at: day(-91) }).await.unwrap();
+        backups
+            .initialize(&HistoryRecord { cluster: "shop".to_owned(), id: "id".to_owned(), engine, at: day(-91) })
+            .await
+            .unwrap();
         let mut bases = Vec::new();
         for manifest in [-91, -89].map(|number| Manifest::new(engine, Position::empty(engine), day(number))) {
-            bases.push(place.store_base(manifest, data.path(), &|_| ()).await.unwrap().to_string());
+            bases.push(backups.store_base(manifest, data.path(), &|_| ()).await.unwrap().to_string());
         }
-        let run = Run {
+        let run = DisposalRun {
             store,
             cluster: "shop",
             histories: &["id".to_owned()],
@@ -230,13 +232,13 @@ mod tests {
         };
         assert_eq!(run.apply(day(365)).await.unwrap().0[0].bases, bases[..1]);
         // On a local disk both clocks are the same one.
-        let sudden = Run { after_days: 30, ..run };
-        assert!(sudden.apply(day(0)).await.unwrap_err().to_string().contains("--trust-clock"));
-        assert_eq!(Run { trusts_clock: true, ..sudden }.apply(day(0)).await.unwrap().0[0].bases, bases[1..]);
+        let shorter = DisposalRun { after_days: 30, ..run };
+        assert!(shorter.apply(day(0)).await.unwrap_err().to_string().contains("--trust-clock"));
+        assert_eq!(DisposalRun { trusts_clock: true, ..shorter }.apply(day(0)).await.unwrap().0[0].bases, bases[1..]);
     }
 
     #[test]
-    fn a_namesake_is_never_selected() {
+    fn other_cluster_with_the_same_name_is_never_selected() {
         let [own, other] = ["4f0c", "91ab"].map(|start| format!("{start}0000-0000-4000-8000-000000000001"));
         let mine = BTreeSet::from([own.clone(), format!("{own}-1")]);
         let all: BTreeSet<String> = mine.iter().cloned().chain([other]).collect();

@@ -5,15 +5,15 @@ use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use regent_archive::{BaseId, Damage, Place};
+use regent_archive::{BackupHistory, BaseId, Damage};
 use regent_core::Reason;
 use regent_core::backup::BaseStatus;
-use regent_node::config::source::Source;
+use regent_node::config::source::ConfigSource;
 
 use crate::command::{block_on, cancellable};
 use crate::progress::ProgressReport;
 use crate::repository::forks;
-use crate::repository::listing::{line, listed};
+use crate::repository::listing::{backup_statuses, summary_line};
 use crate::repository::location::{Location, LocationArgs};
 
 const EXAMPLES: &str = "Examples:
@@ -34,7 +34,7 @@ enum Command {
     /// Take a logical dump of this member's server now. `backup.dump_at` schedules dumps.
     Create {
         #[command(flatten)]
-        source: Source,
+        source: ConfigSource,
         /// Exit when this parent process exits.
         #[arg(long, hide = true, value_name = "PID")]
         bound_to: Option<u32>,
@@ -69,7 +69,7 @@ struct ExportArgs {
 pub fn run(args: &Args) -> anyhow::Result<()> {
     match &args.command {
         Command::Create { source, bound_to } => {
-            regent_node::server::temporary::bind(*bound_to)?;
+            regent_node::server::temporary::bind_to_parent(*bound_to)?;
             block_on(Box::pin(crate::backup::dump(source)))
         }
         Command::List { location, json } => block_on(Box::pin(list(location, *json))),
@@ -81,10 +81,10 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 async fn dumps(location: &Location, history: Option<&str>) -> anyhow::Result<Vec<BaseStatus>> {
     let mut all = Vec::new();
     for history in location.select(history).await? {
-        let place = location.place(&history);
-        let overview = place.dumps().overview(&place.last_scrub().await?.damage).await?;
+        let backups = location.history(&history);
+        let overview = backups.dumps().overview(&backups.last_scrub().await?.damage).await?;
         overview.damage.iter().filter(|damage| !damage.harmless).for_each(|damage| eprintln!("WARNING: {damage}"));
-        all.extend(listed(&overview, &history));
+        all.extend(backup_statuses(&overview, &history));
     }
     all.sort_by_key(|dump| dump.at_ms);
     Ok(all)
@@ -97,7 +97,7 @@ async fn list(location: &LocationArgs, json: bool) -> anyhow::Result<()> {
     } else if all.is_empty() {
         println!("There is no dump. Set `backup.dump_at`, or run `regent dump create`.");
     } else {
-        all.iter().for_each(|dump| println!("{}, in history {}", line(dump), dump.founding));
+        all.iter().for_each(|dump| println!("{}, in history {}", summary_line(dump), dump.founding));
     }
     Ok(())
 }
@@ -110,16 +110,16 @@ async fn export(args: &ExportArgs) -> anyhow::Result<()> {
     );
     let location = args.location.open().await?;
     let dump = choose(args, &location).await?;
-    eprintln!("Exporting {}", line(&dump));
-    let (place, id) = (location.place(&dump.founding), dump.id.parse().map_err(anyhow::Error::msg)?);
+    eprintln!("Exporting {}", summary_line(&dump));
+    let (backups, id) = (location.history(&dump.founding), dump.id.parse().map_err(anyhow::Error::msg)?);
     match output {
-        Some(file) => to_file(&place, &id, file).await,
-        None => write(&place, &id, std::io::stdout().as_fd().try_clone_to_owned()?.into()).await,
+        Some(file) => to_file(&backups, &id, file).await,
+        None => write(&backups, &id, std::io::stdout().as_fd().try_clone_to_owned()?.into()).await,
     }
 }
 
 async fn choose(args: &ExportArgs, location: &Location) -> anyhow::Result<BaseStatus> {
-    let refusal = |why: &str| Reason::InvalidRequest.tag(format!("{why}: see `regent dump list`"));
+    let refusal = |reason: &str| Reason::InvalidRequest.tag(format!("{reason}: see `regent dump list`"));
     let mut all = dumps(location, args.backup_history.as_deref()).await?;
     if let Some(id) = &args.dump {
         return all
@@ -128,36 +128,37 @@ async fn choose(args: &ExportArgs, location: &Location) -> anyhow::Result<BaseSt
             .with_context(|| refusal(&format!("there is no dump {id}")));
     }
     if let Some(newest) = all.last().filter(|_| args.backup_history.is_none()) {
-        let kept = forks::kept(&location.store, &location.cluster, location.own.as_ref().unwrap_or(&newest.founding)).await?;
-        let is_clear = location.own.is_some() || all.iter().all(|dump| dump.founding == kept);
-        all.retain(|dump| dump.founding == kept);
-        ensure!(is_clear && !all.is_empty(), refusal("there are dumps in other backup histories, so select one with --dump"));
+        let current =
+            forks::surviving(&location.store, &location.cluster, location.own.as_ref().unwrap_or(&newest.founding)).await?;
+        let is_unique = location.own.is_some() || all.iter().all(|dump| dump.founding == current);
+        all.retain(|dump| dump.founding == current);
+        ensure!(is_unique && !all.is_empty(), refusal("there are dumps in other backup histories, so select one with --dump"));
     }
     while let Some(dump) = all.pop_if(|dump| !dump.unusable.is_empty()) {
-        eprintln!("WARNING: skipping {}", line(&dump));
+        eprintln!("WARNING: skipping {}", summary_line(&dump));
     }
     all.pop().with_context(|| refusal("there is no usable dump"))
 }
 
 /// The file gets its name when it is complete, and only its owner can read it.
-async fn to_file(place: &Place, id: &BaseId, file: &Path) -> anyhow::Result<()> {
+async fn to_file(backups: &BackupHistory, id: &BaseId, file: &Path) -> anyhow::Result<()> {
     ensure!(!file.exists(), Reason::InvalidRequest.tag(format!("{} already exists: choose another file", file.display())));
-    let (path, cannot) = (std::path::absolute(file)?, || format!("cannot write {}", file.display()));
-    let (parent, name) = path.parent().zip(path.file_name()).with_context(cannot)?;
-    let directory = regent_sys::fs::pin(parent).with_context(cannot)?;
-    let partial = tempfile::NamedTempFile::new_in(&directory).with_context(cannot)?;
-    write(place, id, partial.as_file().try_clone()?).await?;
-    partial.as_file().sync_all().with_context(cannot)?;
+    let (path, context) = (std::path::absolute(file)?, || format!("cannot write {}", file.display()));
+    let (parent, name) = path.parent().zip(path.file_name()).with_context(context)?;
+    let directory = regent_sys::fs::pin(parent).with_context(context)?;
+    let partial = tempfile::NamedTempFile::new_in(&directory).with_context(context)?;
+    write(backups, id, partial.as_file().try_clone()?).await?;
+    partial.as_file().sync_all().with_context(context)?;
     let target = partial.path().with_file_name(name);
-    partial.persist_noclobber(target).map_err(|failed| failed.error).with_context(cannot)?;
+    partial.persist_noclobber(target).map_err(|failed| failed.error).with_context(context)?;
     Ok(())
 }
 
-async fn write(place: &Place, id: &BaseId, output: std::fs::File) -> anyhow::Result<()> {
+async fn write(backups: &BackupHistory, id: &BaseId, output: std::fs::File) -> anyhow::Result<()> {
     let report = ProgressReport::new("exporting the dump");
-    let exported = place.dumps().export(id, tokio::fs::File::from_std(output), &|progress| report.tell(progress)).await;
+    let exported = backups.dumps().export(id, tokio::fs::File::from_std(output), &|progress| report.update(progress)).await;
     if let Some(damage) = exported.as_ref().err().and_then(Damage::of) {
-        let _needs_write_access = place.record_damage(&damage).await;
+        let _needs_write_access = backups.record_damage(&damage).await;
         return exported.with_context(|| format!("cannot export {id} (--dump selects another)"));
     }
     exported?;

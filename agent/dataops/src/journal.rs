@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use regent_archive::{DisposalLog, JournalArchive, Store};
+use regent_archive::{DisposalLog, JournalArchive, Repository};
 use regent_core::Reason;
 use regent_node::clock;
-use regent_node::config::source::Source;
+use regent_node::config::source::ConfigSource;
 use regent_node::state::journal_outbox;
 use tokio::time::{Instant, sleep};
 
@@ -17,7 +17,7 @@ use crate::command::StoreArgs;
 
 const INTERVAL: Duration = Duration::from_secs(15);
 const DAY: Duration = Duration::from_secs(86_400);
-/// A yearly audit fits in.
+/// Long enough for a yearly audit.
 const RETENTION_DAYS: u32 = 400;
 const PARALLEL_READS: usize = 32;
 
@@ -26,7 +26,7 @@ const PARALLEL_READS: usize = 32;
 #[command(mut_arg("config", |config| config.required_unless_present("cluster")))]
 pub struct Args {
     #[command(flatten)]
-    source: Source,
+    source: ConfigSource,
     #[command(flatten)]
     store: StoreArgs,
     /// Read the journal of the cluster with this name in --store. No configuration is needed then.
@@ -34,21 +34,20 @@ pub struct Args {
     cluster: Option<String>,
 }
 
-/// `regent journal`.
 pub fn run(args: &Args) -> anyhow::Result<()> {
-    let (settings, cluster) = match args.store.given().zip(args.cluster.clone()) {
+    let (settings, cluster) = match args.store.explicit_settings().zip(args.cluster.clone()) {
         Some(given) => given,
         None => args.source.load().and_then(|config| Ok((args.store.settings(&config)?, config.cluster)))?,
     };
     crate::command::block_on(async {
-        let store = Store::open(&settings)?;
+        let store = Repository::open(&settings)?;
         let (archive, disposals) = (JournalArchive::open(&store, &cluster), DisposalLog::open(&store, &cluster));
         let (objects, records) = (archive.list().await?, disposals.list(0).await?);
         if objects.is_empty() && records.is_empty() {
-            let why = format!(
+            let reason = format!(
                 "the repository has no journal of {cluster}: check the name, and on Kubernetes append /NAMESPACE to --store"
             );
-            anyhow::bail!(Reason::InvalidRequest.tag(why));
+            anyhow::bail!(Reason::InvalidRequest.tag(reason));
         }
         let mut downloads = stream::iter(&objects).map(|(_, name)| archive.get(name)).buffered(PARALLEL_READS);
         while let Some(lines) = downloads.next().await {
@@ -62,9 +61,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     })
 }
 
-/// Uploads what the agent offers in `exchange`, and applies the retention once a day.
+/// Uploads the agent's pending entries in `exchange`, and applies the retention once a day.
 pub(crate) async fn keep_archiving(archive: JournalArchive, exchange: PathBuf) -> Infallible {
-    // Age follows the monotonic clock, so a wall clock that leaps ahead deletes nothing.
+    // Age follows the monotonic clock, so a forward jump of the wall clock deletes nothing.
     let (started_at, started) = (Duration::from_millis(clock::wall_ms()), Instant::now());
     let (mut expired, mut was_failing) = (started, false);
     loop {

@@ -7,6 +7,7 @@ pub mod archiver;
 mod available_memory;
 pub mod backup;
 mod command;
+mod compat;
 pub mod dispose;
 pub mod dump;
 mod free_space;
@@ -26,14 +27,14 @@ use regent_core::MemberId;
 
 /// `regent restore`. The archiver also runs the steps of an online upgrade through its hidden flags.
 pub fn run_restore(args: &restore::Args) -> anyhow::Result<()> {
-    regent_node::server::temporary::bind(args.bound_to)?;
+    regent_node::server::temporary::bind_to_parent(args.bound_to)?;
     match args.wish.upgrade {
-        Some(step) => command::block_on(async { Box::pin(upgrade::running(&args.source.load()?, step, args.dry_run)).await }),
+        Some(step) => command::block_on(async { Box::pin(upgrade::run_step(&args.source.load()?, step, args.dry_run)).await }),
         None if args.beside && args.wish.forget => command::block_on(async {
             let config = args.source.load()?;
-            let me = config.written_id().unwrap_or(MemberId(1));
-            restore::forget(&config, me).await?;
-            upgrade::forget(&config, me).await
+            let me = config.configured_id().unwrap_or(MemberId(1));
+            restore::discard(&config, me).await?;
+            upgrade::discard(&config, me).await
         }),
         None => restore::run(args),
     }

@@ -7,42 +7,36 @@ use regent_core::versions::{self, Version};
 use regent_core::{EngineKind, Reason};
 use regent_node::config::{Config, Supervisor};
 use regent_node::pod::old_binaries;
-use regent_supervisor::OLDER;
+use regent_supervisor::OLD_BINARIES_DIR;
 use regent_sys::fs;
 
-/// The folders of both.
-pub(crate) struct Programs {
+pub(crate) struct BinaryDirs {
     pub(crate) old: PathBuf,
     pub(crate) new: PathBuf,
 }
 
-// === impl Programs ===
-
-impl Programs {
-    /// Looks at them. `new`: as the server sees it.
-    ///
-    /// # Errors
-    /// One is missing, or is no newer major version.
+impl BinaryDirs {
+    /// Checks that both exist and that `new` is a newer major version. `new` is a path inside the server's root.
     pub(crate) fn find(config: &Config, new: &Path) -> anyhow::Result<Self> {
         let supervisor = config
             .supervisor
             .as_ref()
             .with_context(|| Reason::WrongMember.tag("a witness has no database: leave it as it is"))?;
-        let program = Path::new(supervisor.command.first().context("`supervisor.command` names no program")?);
-        let old = program.parent().filter(|folder| folder.is_absolute()).with_context(|| {
+        let binary = Path::new(supervisor.command.first().context("`supervisor.command` names no program")?);
+        let old = binary.parent().filter(|dir| dir.is_absolute()).with_context(|| {
             Reason::ConfigInvalid.tag(format!(
                 "put the absolute path of {} into `supervisor.command`: it locates the old version's binaries",
-                program.display()
+                binary.display()
             ))
         })?;
-        Ok(Self::see(supervisor, old, new)?.0)
+        Ok(Self::check(supervisor, old, new)?.0)
     }
 
-    /// Of a pod that has both: the older ones were carried into it, the new ones are its image's own. With their major versions.
+    /// For a pod with old binaries copied from an older image and new ones in its own. Also returns both major versions.
     ///
     /// # Errors
-    /// There are none, they do not run here, or the data are not of the older version.
-    pub(crate) fn carried(config: &Config) -> anyhow::Result<(Self, [u32; 2])> {
+    /// The old binaries are missing or cannot run here, or the data directory is not of their version.
+    pub(crate) fn in_pod(config: &Config) -> anyhow::Result<(Self, [u32; 2])> {
         ensure!(
             config.engine == EngineKind::Postgres,
             "{} opens the data of an older version without this command",
@@ -50,31 +44,31 @@ impl Programs {
         );
         let database = config.database.as_ref().context("a witness has no database")?;
         let supervisor = config.supervisor.as_ref().context("a witness has no database")?;
-        let old = Path::new(OLDER).join("bin");
+        let old = Path::new(OLD_BINARIES_DIR).join("bin");
         ensure!(
-            outside(supervisor, &old).exists(),
+            host_path(supervisor, &old).exists(),
             Reason::ProgramMissing.tag(
                 "this pod has no binaries of an older PostgreSQL: name its image in the annotation regent.dev/older-image of \
                  the pod template"
             )
         );
-        let (programs, [from, to]) = Self::see(supervisor, &old, &own(supervisor)?)?;
+        let (dirs, [from, to]) = Self::check(supervisor, &old, &configured_dir(supervisor)?)?;
         let data = fs::read_to_string(database.data_dir.join("PG_VERSION")).context("cannot read the version of the data")?;
         ensure!(
             data.trim() == from.to_string(),
             Reason::VersionMismatch.tag(format!("the data directory is from PostgreSQL {}, not {from}", data.trim()))
         );
-        Ok((programs, [from, to]))
+        Ok((dirs, [from, to]))
     }
 
-    fn see(supervisor: &Supervisor, old: &Path, new: &Path) -> anyhow::Result<(Self, [u32; 2])> {
+    fn check(supervisor: &Supervisor, old: &Path, new: &Path) -> anyhow::Result<(Self, [u32; 2])> {
         let (from, to) = (version(supervisor, old)?.0, version(supervisor, new)?.0);
         ensure!(
             to > from,
             Reason::VersionMismatch.tag(format!("{} has PostgreSQL {to}, and the data directory is from {from}", new.display()))
         );
         for tool in ["initdb", "pg_upgrade", "pg_controldata"] {
-            let path = outside(supervisor, &new.join(tool));
+            let path = host_path(supervisor, &new.join(tool));
             ensure!(
                 path.exists(),
                 Reason::ProgramMissing.tag(format!("{} is missing: install the whole package of the new server", path.display()))
@@ -84,18 +78,15 @@ impl Programs {
     }
 }
 
-/// Whether the server here can serve what is kept in `kept`, if that is of another version than `data`.
-///
-/// # Errors
-/// Its programs are not there.
-pub(crate) fn see_served(config: &Config, kept: &Path, data: &Path) -> anyhow::Result<()> {
-    let says = |folder: &Path| fs::read_to_string(folder.join("PG_VERSION")).map(|text| text.trim().to_owned()).ok();
-    let Some((supervisor, version)) = config.supervisor.as_ref().zip(says(kept)) else { return Ok(()) };
-    if says(data).as_ref() == Some(&version) {
+/// Checks that binaries exist for the `retained` data directory, if its major version differs from that of `data`.
+pub(crate) fn check_can_serve(config: &Config, retained: &Path, data: &Path) -> anyhow::Result<()> {
+    let major_of = |dir: &Path| fs::read_to_string(dir.join("PG_VERSION")).map(|text| text.trim().to_owned()).ok();
+    let Some((supervisor, version)) = config.supervisor.as_ref().zip(major_of(retained)) else { return Ok(()) };
+    if major_of(data).as_ref() == Some(&version) {
         return Ok(());
     }
     ensure!(
-        is_carried(config, &version) || self::version(supervisor, &own(supervisor)?)?.0.to_string() == version,
+        has_old_binaries(config, &version) || self::version(supervisor, &configured_dir(supervisor)?)?.0.to_string() == version,
         Reason::VersionMismatch.tag(format!(
             "the retained data are from PostgreSQL {version}, whose binaries this pod lacks: use that image, or add it to a \
              newer one with the annotation regent.dev/older-image"
@@ -104,34 +95,35 @@ pub(crate) fn see_served(config: &Config, kept: &Path, data: &Path) -> anyhow::R
     Ok(())
 }
 
-/// Whether data of this major version are served here by programs of an older image.
-pub(crate) fn is_carried(config: &Config, major: &str) -> bool {
-    let version = config.supervisor.as_ref().map(|supervisor| outside(supervisor, &Path::new(OLDER).join("version")));
+/// Whether binaries copied from an older image serve this major version.
+pub(crate) fn has_old_binaries(config: &Config, major: &str) -> bool {
+    let version =
+        config.supervisor.as_ref().map(|supervisor| host_path(supervisor, &Path::new(OLD_BINARIES_DIR).join("version")));
     version.and_then(|path| fs::read_to_string(path).ok()).is_some_and(|version| version.trim() == major)
 }
 
-/// The folder of the programs that the server has by its settings.
-fn own(supervisor: &Supervisor) -> anyhow::Result<PathBuf> {
-    let program = Path::new(supervisor.command.first().context("`supervisor.command` names no program")?);
+/// The directory of the configured server binary.
+fn configured_dir(supervisor: &Supervisor) -> anyhow::Result<PathBuf> {
+    let binary = Path::new(supervisor.command.first().context("`supervisor.command` names no program")?);
     match &supervisor.root {
-        Some(_) => program.parent().map(Path::to_owned).context("`supervisor.command` names no program"),
-        None => old_binaries::folder_of(program),
+        Some(_) => binary.parent().map(Path::to_owned).context("`supervisor.command` names no program"),
+        None => old_binaries::binary_dir(binary),
     }
 }
 
-fn version(supervisor: &Supervisor, folder: &Path) -> anyhow::Result<Version> {
-    let program = folder.join("postgres");
-    let mut command = crate::server_user::server_binary(supervisor, &program)?;
-    let output = command.arg("--version").output().with_context(|| format!("run {}", program.display()))?;
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    let verdict = versions::judge(EngineKind::Postgres, &said);
-    ensure!(!verdict.refuses(false), "{}: {}", program.display(), verdict.message);
-    Version::of(&said)
-        .with_context(|| format!("{} reports no version: {}", program.display(), String::from_utf8_lossy(&output.stderr).trim()))
+fn version(supervisor: &Supervisor, dir: &Path) -> anyhow::Result<Version> {
+    let binary = dir.join("postgres");
+    let mut command = crate::server_user::server_binary(supervisor, &binary)?;
+    let output = command.arg("--version").output().with_context(|| format!("run {}", binary.display()))?;
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let verdict = versions::check_version(EngineKind::Postgres, &stdout);
+    ensure!(!verdict.refuses(false), "{}: {}", binary.display(), verdict.message);
+    Version::of(&stdout)
+        .with_context(|| format!("{} reports no version: {}", binary.display(), String::from_utf8_lossy(&output.stderr).trim()))
 }
 
-/// A path of the server's, as this process sees it.
-pub(crate) fn outside(supervisor: &Supervisor, path: &Path) -> PathBuf {
+/// Translates a path inside the server's root into this process's view.
+pub(crate) fn host_path(supervisor: &Supervisor, path: &Path) -> PathBuf {
     match &supervisor.root {
         Some(root) => root.join(path.strip_prefix("/").unwrap_or(path)),
         None => path.to_owned(),

@@ -22,17 +22,17 @@ pub mod verify;
 
 use anyhow::{Context as _, bail, ensure};
 pub(crate) use drill::record_failure;
-pub(crate) use online::{forget, keeps, ready_place, see_fit};
-use partial::{Only, OnlyArgs};
+pub(crate) use online::{check_preconditions, discard, has_retained_data, ready_dir};
+use partial::{OnlyArgs, PartialRequest};
 use plan::{Request, RestorePlan};
-use regent_archive::layout::cluster_and_life;
-use regent_archive::{BaseId, Store, Wish};
+use regent_archive::layout::split_history_id;
+use regent_archive::{BaseId, RecoveryTarget, Repository};
 use regent_core::backup::UpgradeStep;
 use regent_core::{MemberId, Reason};
 use regent_engine::Secret;
-use regent_kube::Happening;
+use regent_kube::PodEvent;
 use regent_node::config::Config;
-use regent_node::config::source::Source;
+use regent_node::config::source::ConfigSource;
 use regent_node::pod;
 
 use crate::backup::identity::current_history;
@@ -48,7 +48,7 @@ const EXAMPLES: &str = "Examples:
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
-    pub(crate) source: Source,
+    pub(crate) source: ConfigSource,
     #[command(flatten)]
     pub(crate) wish: TargetArgs,
     /// Restore once, and only on the bootstrap member. Runs in a pod before its agent starts.
@@ -127,33 +127,32 @@ pub(crate) struct TargetArgs {
     pub(crate) upgrade: Option<UpgradeStep>,
 }
 
-/// `regent restore`.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     if !args.founds {
         return block_on(restore(args));
     }
     block_on(async {
-        if !pod::founds_anew().await? {
+        if !pod::needs_bootstrap().await? {
             println!(
                 "Nothing is restored: the cluster is already bootstrapped, or this member has data or joins an existing cluster."
             );
-            return pod::hand_over();
+            return pod::share_state_dir();
         }
-        let restored = restore(args).await.and_then(|()| pod::hand_over());
+        let restored = restore(args).await.and_then(|()| pod::share_state_dir());
         if let Err(error) = &restored {
-            pod::tell_people(Happening::warning("RestoreFailed", "Restore", format!("{error:#}"))).await;
+            pod::record_event(PodEvent::warning("RestoreFailed", "Restore", format!("{error:#}"))).await;
         }
         restored
     })
 }
 
 async fn restore(args: &Args) -> anyhow::Result<()> {
-    let wish = args.wish.read()?;
+    let recovery_target = args.wish.recovery_target()?;
     let config = if args.wish.drill { args.source.load_for_backups() } else { args.source.load() }?;
-    let me = config.written_id().unwrap_or(MemberId(1));
-    let Some(wish) = wish else {
+    let me = config.configured_id().unwrap_or(MemberId(1));
+    let Some(recovery_target) = recovery_target else {
         if args.beside {
-            return online::end(&config, &args.wish).await;
+            return online::confirm_or_undo(&config, &args.wish).await;
         }
         return rollback::run(&config, me, &args.wish).await;
     };
@@ -162,16 +161,16 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
         Reason::WrongMember.tag("a witness has no database: restore on a database member, then run --follow here")
     );
     let only = args.only.read(&config, args.hold_events)?;
-    let mut request = Request { only_verified: args.verified, backup: args.backup.clone(), ..Request::of(wish) };
+    let mut request = Request { only_verified: args.verified, backup: args.backup.clone(), ..Request::of(recovery_target) };
     if args.wish.drill {
         let drilled = Box::pin(run_drill(args, &config, me, &request)).await;
-        return drilled.inspect_err(|error| crate::backup::report::leave_failure(config.exchange(), error));
+        return drilled.inspect_err(|error| crate::backup::report::save_failure(config.exchange(), error));
     }
-    // Each round avoids one more object, so it ends.
+    // Each attempt excludes one more damaged object, so the loop terminates.
     loop {
-        let mut choice = choose(args, &config, &request).await?;
-        let Err(error) = Box::pin(carry_out(args, &config, me, only.as_ref(), &mut choice)).await else { return Ok(()) };
-        let damaged = target::damage_in(&error).filter(|damage| damage.is_data()).map(|damage| (choice.founding.id, damage));
+        let mut plan = plan_restore(args, &config, &request).await?;
+        let Err(error) = Box::pin(execute(args, &config, me, only.as_ref(), &mut plan)).await else { return Ok(()) };
+        let damaged = target::damage_in(&error).filter(|damage| damage.is_data()).map(|damage| (plan.record.id, damage));
         let Some(damaged) = damaged.filter(|damaged| !request.damaged.contains(damaged)) else { return Err(error) };
         println!("WARNING: {error:#}. Planning the restore again without it.");
         request.damaged.push(damaged);
@@ -179,49 +178,49 @@ async fn restore(args: &Args) -> anyhow::Result<()> {
 }
 
 async fn run_drill(args: &Args, config: &Config, me: MemberId, request: &Request) -> anyhow::Result<()> {
-    let choice = choose(args, config, request).await;
-    if let Err(error) = &choice {
+    let plan = plan_restore(args, config, request).await;
+    if let Err(error) = &plan {
         drill::record_refusal(&config.member.name, error).await;
     }
-    println!("{}", drill::run(config, me, &choice?).await?);
+    println!("{}", drill::run(config, me, &plan?).await?);
     Ok(())
 }
 
-async fn carry_out(
+async fn execute(
     args: &Args,
     config: &Config,
     me: MemberId,
-    only: Option<&Only>,
-    choice: &mut RestorePlan,
+    only: Option<&PartialRequest>,
+    plan: &mut RestorePlan,
 ) -> anyhow::Result<()> {
     if let Some(only) = only {
-        return only.run(config, me, choice, &made(config, me)?, args.dry_run).await;
+        return only.run(config, me, plan, &app_password(config, me)?, args.dry_run).await;
     }
     if args.beside {
-        let theirs = &choice.base.manifest.system_id;
-        if let Some(ours) = args.system_id.as_ref().filter(|ours| !theirs.is_empty() && *ours != theirs) {
+        let backup_id = &plan.base.manifest.system_id;
+        if let Some(live_id) = args.system_id.as_ref().filter(|live_id| !backup_id.is_empty() && *live_id != backup_id) {
             bail!(Reason::BackupIncompatible.tag(format!(
-                "the backup is from another database with this name, or from another major version ({theirs}, now {ours}): \
+                "the backup is from another database with this name, or from another major version ({backup_id}, now {live_id}): \
                  restore it into a new cluster"
             )));
         }
-        return online::make(config, me, choice, &made(config, me)?, args).await;
+        return online::prepare(config, me, plan, &app_password(config, me)?, args).await;
     }
-    let target = target::examine(config, choice, args).await;
+    let target = target::check(config, plan, args).await;
     if args.dry_run {
-        let checked = target.and_then(|_| target::check_program(config, &choice.base.manifest.server_version));
-        checked.and(choice.check_last_failure().await).context("this was a dry run, and the restore would fail")?;
+        let checked = target.and_then(|_| target::check_binary(config, &plan.base.manifest.server_version));
+        checked.and(plan.check_last_failure().await).context("this was a dry run, and the restore would fail")?;
         println!("Nothing was changed: this was a dry run.");
         return Ok(());
     }
-    let replaced = history::own(config).filter(|_| args.in_place).map(|cluster_id| (cluster_id, true));
-    let held = target?.restore(config, me, choice, &made(config, me)?).await?.report();
-    let (predecessor, is_replaced) = replaced.unwrap_or_else(|| (cluster_and_life(&choice.founding.id).0.to_owned(), false));
+    let replaced = history::local_cluster_id(config).filter(|_| args.in_place).map(|cluster_id| (cluster_id, true));
+    let position = target?.restore(config, me, plan, &app_password(config, me)?).await?.report();
+    let (predecessor, is_replaced) = replaced.unwrap_or_else(|| (split_history_id(&plan.record.id).0.to_owned(), false));
     let data = &config.database.as_ref().context("a witness has no database")?.data_dir;
-    if let Err(error) = crate::repository::related::mark(data, predecessor, is_replaced) {
+    if let Err(error) = crate::repository::related::write_predecessor(data, predecessor, is_replaced) {
         println!("WARNING: the new cluster will not list or expire the earlier backups: {error:#}");
     }
-    println!("Restored and verified: the database is at position {held}.");
+    println!("Restored and verified: the database is at position {position}.");
     let others = if args.in_place { "after `regent restore --follow` there" } else { "with empty data directories" };
     if !args.founds {
         println!("Start Regent on this member now, then on the others, {others}: they clone the data.");
@@ -231,62 +230,65 @@ async fn carry_out(
 }
 
 /// Finds the backup for a recovery target, and prints it.
-async fn choose(args: &Args, config: &Config, request: &Request) -> anyhow::Result<RestorePlan> {
+async fn plan_restore(args: &Args, config: &Config, request: &Request) -> anyhow::Result<RestorePlan> {
     let limits = if args.wish.drill { config.backup_limits() } else { config.restore_limits() };
-    let store = Store::open(&args.store.settings(config)?)?.with_limits(limits);
+    let store = Repository::open(&args.store.settings(config)?)?.with_limits(limits);
     let cluster = args.from.as_deref().unwrap_or(&config.cluster);
     // A drill tests what this member writes, also while a fork is open.
     let own = if args.wish.drill && args.from.is_none() { current_history(config).await } else { None };
-    let whose = history::whose(config, args.from.as_deref(), args.founding.as_deref().or(own.as_deref())).await;
-    let mut choice = RestorePlan::make(&store, cluster, &whose, request).await?;
-    let engine = choice.base.manifest.engine;
+    let selector = history::selector(config, args.from.as_deref(), args.founding.as_deref().or(own.as_deref())).await;
+    let mut plan = RestorePlan::create(&store, cluster, &selector, request).await?;
+    let engine = plan.base.manifest.engine;
     ensure!(
         engine == config.engine,
         Reason::BackupIncompatible
             .tag(format!("the backups of {cluster} are of {engine}, but `{}` sets `engine: {}`", args.source, config.engine))
     );
-    choice.check_settings(config)?;
-    println!("{choice}");
-    Ok(choice)
+    plan.check_settings(config)?;
+    println!("{plan}");
+    Ok(plan)
 }
 
-/// The application's password: its account gets it.
-fn made(config: &Config, me: MemberId) -> anyhow::Result<Secret> {
+/// The password that the application account gets in the restored data.
+fn app_password(config: &Config, me: MemberId) -> anyhow::Result<Secret> {
     let engine = config.engine_config(me).map_err(anyhow::Error::msg)?.context("a witness has no database")?;
     Ok(engine.application.map_or_else(|| Secret::new(""), |application| application.password))
 }
 
-// === impl TargetArgs ===
-
 impl TargetArgs {
     /// `None`: nothing is to be restored.
-    fn read(&self) -> anyhow::Result<Option<Wish>> {
+    fn recovery_target(&self) -> anyhow::Result<Option<RecoveryTarget>> {
         match (&self.at, &self.before) {
-            (Some(at), _) => Ok(Some(Wish::At(time::parse(at).context("--at")?))),
-            (_, Some(transaction)) => Ok(Some(Wish::Before(transaction.clone()))),
-            _ => Ok((self.latest || self.drill).then_some(Wish::Latest)),
+            (Some(at), _) => Ok(Some(RecoveryTarget::At(time::parse(at).context("--at")?))),
+            (_, Some(transaction)) => Ok(Some(RecoveryTarget::Before(transaction.clone()))),
+            _ => Ok((self.latest || self.drill).then_some(RecoveryTarget::Latest)),
         }
     }
 }
 
-// An upgrade of the data keeps what a member had in the same way.
-pub(crate) use rollback::{RollbackData, see_all_stopped, see_stopped};
+// A major upgrade retains the previous data in the same way.
+pub(crate) use rollback::{RollbackData, check_all_stopped, check_stopped};
 
-/// This member copies the new database, and keeps what it had.
+/// `--follow`: sets this member's data aside, so that it clones the new database.
 ///
 /// # Errors
-/// Regent runs here, or something is kept already.
+/// Regent runs on this member, or rollback data already exists.
 pub(crate) async fn follow(config: &Config) -> anyhow::Result<()> {
-    rollback::run(config, config.written_id().unwrap_or(MemberId(1)), &TargetArgs { follow: true, ..TargetArgs::default() }).await
+    rollback::run(config, config.configured_id().unwrap_or(MemberId(1)), &TargetArgs { follow: true, ..TargetArgs::default() })
+        .await
 }
 
-/// What was kept goes (`done`), or replaces what came after it.
+/// Deletes the rollback data if `confirm` is set. Otherwise rolls back to it.
 ///
 /// # Errors
-/// As [`follow`]; or nothing is kept.
-pub(crate) async fn end(config: &Config, done: bool) -> anyhow::Result<()> {
-    rollback::run(config, config.written_id().unwrap_or(MemberId(1)), &TargetArgs { done, undo: !done, ..TargetArgs::default() })
-        .await
+/// As for [`follow`], or there is no rollback data.
+pub(crate) async fn confirm_or_undo(config: &Config, confirm: bool) -> anyhow::Result<()> {
+    rollback::run(
+        config,
+        config.configured_id().unwrap_or(MemberId(1)),
+        &TargetArgs { done: confirm, undo: !confirm, ..TargetArgs::default() },
+    )
+    .await
 }
 
 #[cfg(test)]
@@ -294,9 +296,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_instant_needs_its_time_zone() {
-        let read = |at: &str| TargetArgs { at: Some(at.to_owned()), ..TargetArgs::default() }.read();
-        let noon = Wish::At("2026-11-21T11:00:00Z".parse().expect("an instant"));
+    fn target_time_needs_a_time_zone() {
+        let read = |at: &str| TargetArgs { at: Some(at.to_owned()), ..TargetArgs::default() }.recovery_target();
+        let noon = RecoveryTarget::At("2026-11-21T11:00:00Z".parse().expect("an instant"));
         assert_eq!(read("2026-11-21 12:00:00+01").expect("an instant"), Some(noon));
         assert!(read("2026-11-21 12:00:00").is_err_and(|error| format!("{error:#}").contains("time zone")));
     }

@@ -9,102 +9,104 @@ use anyhow::{Context as _, ensure};
 use regent_core::Reason;
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
-use regent_supervisor::protocol::{Ask, Job};
+use regent_supervisor::protocol::{Job, Rpc};
 use regent_sys::file::with_suffix;
 use regent_sys::fs::{self, File, OpenOptions};
 use rustix::fs::{FlockOperation, OFlags, flock};
 
 use crate::free_space::SpaceBudget;
 
-/// Removing what may be a whole database.
-const LONG: Duration = Duration::from_secs(24 * 3600);
-const SHORT: Duration = Duration::from_secs(60);
+/// Enough to delete a whole database.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Of a base that is being made.
+/// Suffix for a base backup or dump.
 pub(crate) const BASE: &str = ".base";
-/// Of a backup out of which one table is taken.
+/// Suffix for a partial restore (`--only`).
 pub(crate) const ONLY: &str = ".only";
-/// Of a restore drill.
+/// Suffix for a restore drill.
 pub(crate) const DRILL: &str = ".drill";
-/// What servers and copies have beside their directory.
-const BESIDE: [&str; 8] = ["", ".new", ".old", ".scratch", ".log", ".tmp", ".swap", ".unfinished"];
-/// One supervisor has it for as long as a copy is worked on.
+/// A scratch directory itself, and the siblings that servers and copy jobs create.
+const SIBLING_SUFFIXES: [&str; 8] = ["", ".new", ".old", ".scratch", ".log", ".tmp", ".swap", ".unfinished"];
+/// Held by the supervisor that works on a copy.
 const LOCK: &str = ".supervisor.lock";
-/// Who takes a table out of a backup starts one server after the other, and has no lock in between.
-const BETWEEN: Duration = Duration::from_secs(2);
+/// A partial restore starts several servers in turn, and holds no supervisor lock in between.
+const LOCK_GAP: Duration = Duration::from_secs(2);
 
-/// Where a copy of this member's lies, and the room that it has there.
+/// The scratch directory with this suffix, and the space budget of its volume.
 ///
 /// # Errors
-/// The folder that the settings name is missing, or cannot be looked at.
-pub(crate) fn place(config: &Config, end: &str) -> anyhow::Result<(PathBuf, SpaceBudget)> {
+/// `backup.scratch` is missing or inaccessible.
+pub(crate) fn locate(config: &Config, suffix: &str) -> anyhow::Result<(PathBuf, SpaceBudget)> {
     let data = &config
         .database
         .as_ref()
         .with_context(|| Reason::WrongMember.tag("a witness has no database: do this on another member"))?
         .data_dir;
     let path = match config.backup.as_ref().and_then(|backup| backup.scratch.as_ref()) {
-        None => with_suffix(data, end),
-        Some(folder) => {
+        None => with_suffix(data, suffix),
+        Some(dir) => {
             ensure!(
-                folder.is_dir(),
+                dir.is_dir(),
                 Reason::ConfigInvalid
-                    .tag(format!("backup.scratch: there is no directory {}: create or mount it first", folder.display()))
+                    .tag(format!("backup.scratch: there is no directory {}: create or mount it first", dir.display()))
             );
-            // Members of one machine may share it, and people's names hold any character.
-            folder.join(format!("{}-{}", config.cluster, config.member.name).replace('/', "-") + end)
+            // Members on one machine may share the directory, and their names may contain any character.
+            dir.join(format!("{}-{}", config.cluster, config.member.name).replace('/', "-") + suffix)
         }
     };
-    let room = SpaceBudget::of(&path, &[data, &config.directory])?;
-    Ok((path, room))
+    let budget = SpaceBudget::of(&path, &[data, &config.directory])?;
+    Ok((path, budget))
 }
 
-/// Removes what an earlier run left, of which nobody knows how far it came.
+/// Removes the leftovers of an earlier run, whatever state they are in.
 pub(crate) async fn clear(server: &TemporaryServer, scratch: &Path) -> anyhow::Result<()> {
     ensure!(
-        scratch.extension().is_some_and(|end| end == "base" || end == "only" || end == "drill" || end == "restored"),
+        scratch
+            .extension()
+            .is_some_and(|suffix| suffix == "base" || suffix == "only" || suffix == "drill" || suffix == "restored"),
         "{} is not a backup scratch directory",
         scratch.display()
     );
     for job in [Job::RemoveNew, Job::RemoveScratch] {
-        server.host().ask(Ask::Run(job), LONG).await?;
+        server.host().ask(Rpc::Run(job), REMOVE_TIMEOUT).await?;
     }
     let data = scratch.to_owned();
     tokio::task::spawn_blocking(move || remove_all(&data)).await?.context("cannot remove an earlier copy")
 }
 
-/// Ends what is being done to a copy, and removes it.
+/// Stops all work on a copy, and removes it.
 pub(crate) async fn remove(server: TemporaryServer, scratch: &Path, data: &Path) -> anyhow::Result<()> {
-    // Whatever it is doing: nobody needs this copy any more.
-    for end in [Ask::CancelJob, Ask::Kill] {
-        let _ended = server.host().ask(end, SHORT).await;
+    // No clean shutdown is needed, because the copy is discarded.
+    for request in [Rpc::CancelJob, Rpc::Kill] {
+        let _ended = server.host().ask(request, REQUEST_TIMEOUT).await;
     }
     clear(&server, scratch).await?;
     server.close().await?;
-    sweep(scratch, data);
+    remove_siblings(scratch, data);
     Ok(())
 }
 
-/// Removes what servers of their own have left beside their directory, and tools beside the member's `data`.
-pub(crate) fn sweep(scratch: &Path, data: &Path) {
-    let ends = [".tmp", ".swap", ".unfinished", LOCK].map(|end| with_suffix(scratch, end));
-    let others = [".from", ".into"].map(|end| with_suffix(&with_suffix(data, end), LOCK));
-    for path in ends.into_iter().chain(others) {
+/// Removes the files that temporary servers leave next to `scratch`, and that tools leave next to `data`.
+pub(crate) fn remove_siblings(scratch: &Path, data: &Path) {
+    let siblings = [".tmp", ".swap", ".unfinished", LOCK].map(|suffix| with_suffix(scratch, suffix));
+    let others = [".from", ".into"].map(|suffix| with_suffix(&with_suffix(data, suffix), LOCK));
+    for path in siblings.into_iter().chain(others) {
         if let Err(error) = remove_all(&path) {
             tracing::warn!(%error, path = %path.display(), "Cannot remove a temporary backup file; it remains until the next backup");
         }
     }
 }
 
-/// Removes what runs that were killed have left: each may be as large as the database, and the next run here may never come. One that
-/// still runs keeps its own. Blocks.
+/// Removes the copies of killed runs, but not of active ones. Each may be as large as the database, and this member may never run
+/// another backup. Blocks.
 pub(crate) fn clear_leftovers(config: &Config) {
     let Some(database) = &config.database else { return };
-    for end in [BASE, ONLY, DRILL] {
-        // The folder may have been named since.
-        let own = with_suffix(&database.data_dir, end);
-        let named = place(config, end).ok().map(|(path, _)| path).filter(|path| *path != own);
-        for scratch in named.into_iter().chain([own]) {
+    for suffix in [BASE, ONLY, DRILL] {
+        // `backup.scratch` may have been set since the run.
+        let default = with_suffix(&database.data_dir, suffix);
+        let configured = locate(config, suffix).ok().map(|(path, _)| path).filter(|path| *path != default);
+        for scratch in configured.into_iter().chain([default]) {
             if let Err(error) = clear_leftover(&scratch) {
                 tracing::warn!(
                     error = format!("{error:#}"),
@@ -116,7 +118,7 @@ pub(crate) fn clear_leftovers(config: &Config) {
 }
 
 fn clear_leftover(scratch: &Path) -> anyhow::Result<()> {
-    let all = BESIDE.map(|end| with_suffix(scratch, end));
+    let all = SIBLING_SUFFIXES.map(|suffix| with_suffix(scratch, suffix));
     if !all.iter().any(|path| path.symlink_metadata().is_ok()) {
         return Ok(());
     }
@@ -124,35 +126,35 @@ fn clear_leftover(scratch: &Path) -> anyhow::Result<()> {
     if lock(&path)?.is_none() {
         return Ok(());
     }
-    thread::sleep(BETWEEN);
-    let Some(_alone) = lock(&path)? else { return Ok(()) };
+    thread::sleep(LOCK_GAP);
+    let Some(_lock) = lock(&path)? else { return Ok(()) };
     tracing::info!(path = %scratch.display(), "Removing the temporary files of an interrupted backup");
     all.iter().try_for_each(|path| remove_all(path).with_context(|| format!("cannot remove {}", path.display())))
 }
 
-/// Refuses while another run works on this copy. That is no failure of the backups.
-pub(crate) fn check_unused(config: &Config, end: &str) -> anyhow::Result<()> {
-    let file = place(config, end).ok().and_then(|(copy, _)| fs::open(with_suffix(&copy, LOCK)).ok());
+/// Fails while another run uses this copy. That is not recorded as a backup failure.
+pub(crate) fn check_unused(config: &Config, suffix: &str) -> anyhow::Result<()> {
+    let file = locate(config, suffix).ok().and_then(|(copy, _)| fs::open(with_suffix(&copy, LOCK)).ok());
     let is_used = file.is_some_and(|file| flock(&file, FlockOperation::NonBlockingLockShared).is_err());
     ensure!(!is_used, Reason::OperationPending.tag("a base backup or a dump is running on this member: wait for its end"));
     Ok(())
 }
 
-/// The right to run one kind of work on this member. It outlasts the servers of that work, whose own locks leave gaps.
+/// An exclusive lock for one kind of task on this member. It covers the gaps between the locks of the task's servers.
 pub(crate) struct Claim {
     path: PathBuf,
     _lock: File,
 }
 
 impl Claim {
-    pub(crate) fn take(config: &Config, end: &str) -> anyhow::Result<Option<Self>> {
-        let path = with_suffix(&place(config, end)?.0, ".lock");
+    pub(crate) fn take(config: &Config, suffix: &str) -> anyhow::Result<Option<Self>> {
+        let path = with_suffix(&locate(config, suffix)?.0, ".lock");
         // On a new machine the supervisor creates that directory, for the server's user.
         if !path.with_file_name("").exists() {
             return Ok(None);
         }
         let lock = lock(&path)?
-            .with_context(|| format!("another `regent restore --{}` runs on this member: wait for its end", &end[1..]))?;
+            .with_context(|| format!("another `regent restore --{}` runs on this member: wait for its end", &suffix[1..]))?;
         Ok(Some(Self { path, _lock: lock }))
     }
 }
@@ -163,23 +165,23 @@ impl Drop for Claim {
     }
 }
 
-/// `None`: somebody works on that copy.
+/// Returns `None` if another process holds the lock.
 fn lock(path: &Path) -> anyhow::Result<Option<File>> {
-    let mut how = OpenOptions::new();
-    // Whoever may write into this folder leads nobody to another file.
-    how.write(true).create(true).truncate(false).mode(0o600).custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
-    let file = how.open(path).with_context(|| format!("cannot open {}", path.display()))?;
+    let mut options = OpenOptions::new();
+    // NOFOLLOW keeps a user who can write to this directory from redirecting the open.
+    options.write(true).create(true).truncate(false).mode(0o600).custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
+    let file = options.open(path).with_context(|| format!("cannot open {}", path.display()))?;
     Ok(flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok().then_some(file))
 }
 
-/// A file, or a directory with all that is in it; done, too, where there is none.
+/// Removes a file or a directory tree. Succeeds if it does not exist.
 pub(crate) fn remove_all(path: &Path) -> std::io::Result<()> {
-    let gone = match path.symlink_metadata() {
-        Ok(about) if about.is_dir() => fs::remove_dir_all(path),
+    let removed = match path.symlink_metadata() {
+        Ok(meta) if meta.is_dir() => fs::remove_dir_all(path),
         Ok(_) => fs::remove_file(path),
         Err(error) => Err(error),
     };
-    match gone {
+    match removed {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
@@ -190,18 +192,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_killed_backup_left_goes_and_one_that_runs_keeps_its_own() {
+    fn leftovers_are_removed_unless_a_running_backup_locks_them() {
         let dir = tempfile::tempdir().expect("a directory");
         let (data, base) = (dir.path().join("data"), dir.path().join("data.base"));
         for path in [&data, &with_suffix(&base, ".new")] {
             fs::create_dir(path).expect("made");
             fs::write(path.join("table"), "rows").expect("written");
         }
-        let runs = File::create(with_suffix(&base, LOCK)).expect("a lock");
-        flock(&runs, FlockOperation::LockExclusive).expect("locked");
+        let held_lock = File::create(with_suffix(&base, LOCK)).expect("a lock");
+        flock(&held_lock, FlockOperation::LockExclusive).expect("locked");
         clear_leftover(&base).expect("left alone");
         assert!(with_suffix(&base, ".new").exists());
-        drop(runs);
+        drop(held_lock);
         clear_leftover(&base).expect("removed");
         assert!(!with_suffix(&base, ".new").exists() && data.join("table").exists());
     }

@@ -7,7 +7,7 @@ use regent_node::config::Config;
 use crate::available_memory::{self, Memory};
 
 /// Parameters that give a server memory for its clients. A temporary server has no clients.
-const LARGE: [&str; 13] = [
+const MEMORY_PARAMETERS: [&str; 13] = [
     "aria_pagecache_buffer_size",
     "huge_pages",
     "innodb_buffer_pool_chunk_size",
@@ -26,7 +26,7 @@ const SMALL_MB: u64 = 64;
 /// What a temporary server and this process need besides the cache.
 const OVERHEAD_MB: u64 = 480;
 
-/// A replay of WAL or binlog.
+/// The inputs for sizing the cache of a WAL or binlog replay.
 pub(crate) struct Replay {
     /// A live server may be running on this machine.
     pub(crate) is_beside_server: bool,
@@ -37,7 +37,7 @@ pub(crate) struct Replay {
 }
 
 /// The configuration for a server that reads everything once.
-pub(crate) fn modest(config: &Config) -> Config {
+pub(crate) fn with_small_cache(config: &Config) -> Config {
     with_cache(config, config.database.as_ref().map_or(SMALL_MB, |database| database.cache_mb.min(SMALL_MB)))
 }
 
@@ -45,7 +45,7 @@ fn with_cache(config: &Config, cache_mb: u64) -> Config {
     let mut config = config.clone();
     if let Some(database) = &mut config.database {
         database.cache_mb = cache_mb;
-        database.server_settings.retain(|name, _| !LARGE.contains(&variable_name(name).as_str()));
+        database.server_settings.retain(|name, _| !MEMORY_PARAMETERS.contains(&variable_name(name).as_str()));
     }
     config
 }
@@ -56,14 +56,14 @@ impl Replay {
         self.at_least(config, 0)
     }
 
-    /// The same in place of the member's own server, whose cache therefore fits too.
+    /// The same for a replay that runs instead of the member's own server, so at least that server's cache fits.
     pub(crate) fn configure_own(&self, config: &Config) -> Config {
         self.at_least(config, live_cache_mb(config, 0))
     }
 
-    fn at_least(&self, config: &Config, least_mb: u64) -> Config {
+    fn at_least(&self, config: &Config, min_mb: u64) -> Config {
         let given = config.backup.as_ref().and_then(|backup| backup.replay_cache_mb);
-        let cache_mb = given.unwrap_or_else(|| self.cache_mb(config.engine, self.free_mb(config)).max(least_mb));
+        let cache_mb = given.unwrap_or_else(|| self.cache_mb(config.engine, self.free_mb(config)).max(min_mb));
         eprintln!("replay cache: {cache_mb} MiB");
         with_cache(config, cache_mb)
     }

@@ -7,13 +7,14 @@
 //! The other members are given the last epoch that the upgraded member served, so one that may hold later writes keeps its data.
 
 mod incremental_copy;
-mod running;
-mod work;
+mod online;
+mod workspace;
 
 use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context as _, bail, ensure};
+pub(crate) use online::{discard, run_step};
 use regent_archive::Agent;
 use regent_core::member::Record;
 use regent_core::settings::Durability;
@@ -23,11 +24,10 @@ use regent_node::server::temporary::TemporaryServer;
 use regent_node::state::record::RecordFile;
 use regent_sys::file::with_suffix;
 use regent_sys::fs;
-pub(crate) use running::{forget, running};
-use work::Work;
+use workspace::Workspace;
 
-use crate::postgres_binaries::Programs;
-use crate::restore::{RollbackData, see_all_stopped, see_stopped};
+use crate::postgres_binaries::BinaryDirs;
+use crate::restore::{RollbackData, check_all_stopped, check_stopped};
 
 // Arguments of `regent upgrade`.
 #[derive(clap::Args)]
@@ -61,7 +61,6 @@ struct UpgradeAction {
     undo: bool,
 }
 
-/// Runs the command.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     let config = Config::load(&args.config)?;
     ensure!(
@@ -71,33 +70,33 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     );
     crate::command::block_on(async {
         match &args.wish {
-            UpgradeAction { to: Some(folder), .. } => {
-                let programs = Programs::find(&config, folder)?;
+            UpgradeAction { to: Some(dir), .. } => {
+                let binaries = BinaryDirs::find(&config, dir)?;
                 let me = own_id(&config)?;
-                if args.rehearse { rehearse(&config, me, &programs).await } else { upgrade(&config, me, &programs).await }
+                if args.rehearse { rehearse(&config, me, &binaries).await } else { upgrade(&config, me, &binaries).await }
             }
             UpgradeAction { follow: Some(epoch), .. } => follow(&config, *epoch).await,
-            UpgradeAction { done, .. } => crate::restore::end(&config, *done).await,
+            UpgradeAction { done: confirm, .. } => crate::restore::confirm_or_undo(&config, *confirm).await,
         }
     })
 }
 
-async fn rehearse(config: &Config, me: MemberId, programs: &Programs) -> anyhow::Result<()> {
+async fn rehearse(config: &Config, me: MemberId, binaries: &BinaryDirs) -> anyhow::Result<()> {
     RollbackData::of(config)?;
     let live = Agent::new(config.listen.host, config.listen.api)?.settings().await?;
-    see_durability(config, live.durability, live.required_acks)?;
-    let work = Work::new(config, me, programs)?;
-    let begun = Instant::now();
-    let done = async {
-        work.copy_of_server().await?;
-        let copied = begun.elapsed();
+    check_durability(config, live.durability, live.required_acks)?;
+    let work = Workspace::new(config, me, binaries)?;
+    let started = Instant::now();
+    let result = async {
+        work.copy_running_server().await?;
+        let copied = started.elapsed();
         work.upgrade(true).await?;
         anyhow::Ok(copied)
     };
-    let done = done.await;
+    let result = result.await;
     work.clear()?;
-    let copied = done.context("the rehearsal failed, and nothing was changed")?;
-    let upgraded = begun.elapsed().saturating_sub(copied);
+    let copied = result.context("the rehearsal failed, and nothing was changed")?;
+    let upgraded = started.elapsed().saturating_sub(copied);
     println!(
         "The data can be upgraded. That took {:.1} s here, after a copy of {:.1} s; copying a stopped server's files takes less.",
         upgraded.as_secs_f64(),
@@ -106,49 +105,49 @@ async fn rehearse(config: &Config, me: MemberId, programs: &Programs) -> anyhow:
     Ok(())
 }
 
-async fn upgrade(config: &Config, me: MemberId, programs: &Programs) -> anyhow::Result<()> {
+async fn upgrade(config: &Config, me: MemberId, binaries: &BinaryDirs) -> anyhow::Result<()> {
     ensure!(
-        config.is_first(),
+        config.is_bootstrap_member(),
         Reason::WrongMember.tag(format!(
             "{} is not listed in `members`: switch over to a member that is, and upgrade there",
             config.member.name
         ))
     );
-    see_all_stopped(config).await?;
-    let aside = RollbackData::of(config)?;
+    check_all_stopped(config).await?;
+    let rollback = RollbackData::of(config)?;
     let record = RecordFile::new(&config.directory, &config.cluster, me.0).read().map_err(anyhow::Error::msg)?;
     let epoch = last_epoch(&record)?;
-    see_settings(config, me).await?;
-    let work = Work::new(config, me, programs)?;
-    // Whoever has the supervisor's lock is alone with the data.
-    let alone = TemporaryServer::open(config, me, work.data(), "a")
+    check_raft_state(config, me).await?;
+    let work = Workspace::new(config, me, binaries)?;
+    // The supervisor's lock gives exclusive access to the data.
+    let lock = TemporaryServer::open(config, me, work.data(), "a")
         .await
         .with_context(|| Reason::StillRunning.tag("stop Regent on this member first"))?;
-    let begun = Instant::now();
-    let done = async {
-        work.copy_of_files()?;
+    let started = Instant::now();
+    let result = async {
+        work.copy_stopped_server()?;
         work.upgrade(false).await
     };
-    if let Err(error) = done.await {
+    if let Err(error) = result.await {
         work.clear()?;
         return Err(error.context("the data are unchanged"));
     }
-    aside.set()?;
-    if let Err(error) = work.put(work.data()) {
-        aside.put_back()?;
+    rollback.set_aside()?;
+    if let Err(error) = work.move_result_to(work.data()) {
+        rollback.roll_back()?;
         return Err(error);
     }
-    alone.close().await?;
+    lock.close().await?;
     work.clear()?;
     println!(
         "Upgraded in {:.1} s. The old data are kept in {}.",
-        begun.elapsed().as_secs_f64(),
+        started.elapsed().as_secs_f64(),
         with_suffix(work.data(), ".before").display()
     );
-    println!("1. On all members, in the configuration file: supervisor.command: [{}]", programs.new.join("postgres").display());
+    println!("1. On all members, in the configuration file: supervisor.command: [{}]", binaries.new.join("postgres").display());
     println!(
         "   Under systemd, also run `systemctl edit regent-supervisor` and set Environment=SERVER={}",
-        programs.new.join("postgres").display()
+        binaries.new.join("postgres").display()
     );
     println!("2. On each of the others: regent upgrade --config … --follow {epoch}");
     println!("3. Start Regent on this member, then on the others: they clone the data.");
@@ -159,13 +158,13 @@ async fn upgrade(config: &Config, me: MemberId, programs: &Programs) -> anyhow::
     Ok(())
 }
 
-/// Whoever has joined has no id in the settings, or an old one.
+/// Prefers the ID in the Raft directory: a member that joined later has no ID in its configuration, or a stale one.
 fn own_id(config: &Config) -> anyhow::Result<MemberId> {
-    let taken = regent_consensus::Identity::read(&config.directory.join("raft"))?.filter(|identity| identity.admitted);
-    Ok(taken.map(|identity| identity.member).or_else(|| config.written_id()).unwrap_or(MemberId(1)))
+    let admitted = regent_consensus::Identity::read(&config.directory.join("raft"))?.filter(|identity| identity.admitted);
+    Ok(admitted.map(|identity| identity.member).or_else(|| config.configured_id()).unwrap_or(MemberId(1)))
 }
 
-/// The epoch that this member has served, if nobody has served after it, as far as it knows.
+/// The epoch in which this member was primary. Fails if it knows of a later primary.
 fn last_epoch(record: &Record) -> anyhow::Result<u64> {
     match record.appointed {
         Some((epoch, _)) if epoch == record.newest => Ok(epoch.0),
@@ -177,21 +176,22 @@ fn last_epoch(record: &Record) -> anyhow::Result<u64> {
     }
 }
 
-/// The new cluster is founded by the file: what people have changed since must stand there, and nobody may serve beside it.
-async fn see_settings(config: &Config, me: MemberId) -> anyhow::Result<()> {
+/// The new cluster bootstraps from the configuration file, so that must have the current durability settings. All members in the
+/// Raft state must be stopped.
+async fn check_raft_state(config: &Config, me: MemberId) -> anyhow::Result<()> {
     // The log store opens its files by path, and they belong to the agent's user.
     let raft = fs::pin(config.directory.join("raft")).context("cannot open the Raft log")?;
-    let known = fs::as_owner_of(&fs::metadata(&raft)?, || {
+    let state = fs::as_owner_of(&fs::metadata(&raft)?, || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let known = runtime.block_on(regent_consensus::last_state(raft.as_ref(), me, &config.cluster));
-        known.with_context(|| format!("cannot read the Raft log in {}", config.directory.display()))
+        let state = runtime.block_on(regent_consensus::last_state(raft.as_ref(), me, &config.cluster));
+        state.with_context(|| format!("cannot read the Raft log in {}", config.directory.display()))
     })??;
-    see_durability(config, known.settings.durability, known.settings.required_acks)?;
-    let others = known.members.iter().filter(|(id, _)| **id != me);
-    see_stopped(others.map(|(_, other)| (other.name.as_str(), other.api_address.as_str()))).await
+    check_durability(config, state.settings.durability, state.settings.required_acks)?;
+    let others = state.members.iter().filter(|(id, _)| **id != me);
+    check_stopped(others.map(|(_, other)| (other.name.as_str(), other.api_address.as_str()))).await
 }
 
-fn see_durability(config: &Config, durability: Durability, required_acks: u32) -> anyhow::Result<()> {
+fn check_durability(config: &Config, durability: Durability, required_acks: u32) -> anyhow::Result<()> {
     ensure!(
         (durability, required_acks) == (config.settings.durability, config.settings.required_acks),
         "the new cluster begins with the file's `settings`: write there on all members what counted last: durability {durability:?}, required_acks {required_acks}"
@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_whoever_served_last_has_everything() {
+    fn only_the_last_primary_can_be_upgraded() {
         let record = |newest, served: Option<u64>| Record {
             newest: Epoch(newest),
             appointed: served.map(|epoch| (Epoch(epoch), Nonce(1))),

@@ -1,6 +1,7 @@
 //! Interfaces of release `2485ba03` that Regent itself no longer uses. They stay for programs written against it.
 
 mod engine;
+pub(crate) mod names;
 mod parts;
 
 pub use engine::Engine;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use regent_core::{EngineKind, MemberId, server_settings};
 
 use crate::client_rules::RulesSource;
+pub use crate::compat::names::config::*;
 use crate::error::{EngineError, Fault};
 use crate::replication_tls::ReplicationTls;
 pub use crate::secret::Secret;
@@ -13,14 +14,14 @@ pub use crate::secret::Secret;
 /// `CHANGE REPLICATION SOURCE TO` refuses a longer one (error 3056).
 pub(crate) const MYSQL_PASSWORD_MAX: usize = 32;
 
-/// The local server's place and accounts.
+/// The local server's paths, ports and accounts.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The local member. Its number is also the server id.
     pub member: MemberId,
     /// Name of the cluster, for `cluster_name` and log lines.
     pub cluster: String,
-    /// The data directory, as the server sees it. `<data>.new` and `<data>.old` lie beside it.
+    /// The data directory, as the server sees it. `<data>.new` and `<data>.old` are its siblings.
     pub data_dir: PathBuf,
     /// Short-lived files: sockets, pid and secret files; as the server sees it. Private to the member.
     pub run_dir: PathBuf,
@@ -28,76 +29,70 @@ pub struct Config {
     pub listen: String,
     /// Port for clients and replicas.
     pub port: u16,
-    /// Port for the agent alone, on 127.0.0.1: `admin_port` (MySQL), `extra_port` (MariaDB); unused with PostgreSQL.
+    /// Port reserved for the agent, on 127.0.0.1: `admin_port` (MySQL), `extra_port` (MariaDB); unused with PostgreSQL.
     pub admin_port: u16,
-    /// Password of `regent`, the agent's own account (all rights, from 127.0.0.1 and the socket only).
+    /// Password of `regent`, the agent's own account (all privileges, from 127.0.0.1 and the socket only).
     pub admin_password: Secret,
     /// Password of the members' replication accounts (`regent_m1`, `regent_m2`, …).
     pub replication_password: Secret,
     /// The application's account and database, created at initialisation.
     pub application: Option<Application>,
-    /// Password of the superuser that people use (`root`, `postgres`), created at initialisation; none: there is no such account.
+    /// Password of the users' superuser (`root`, `postgres`), created at initialisation. `None` creates no such account.
     pub root_password: Option<Secret>,
-    /// From where `root` may come (MySQL, MariaDB), beside the socket: a host as in an account's name, `%` for everywhere.
+    /// The host part of the `root` account (MySQL, MariaDB); `%` for any host. `root` can always use the socket.
     pub root_host: String,
-    /// A database that is made at initialisation where there is no [`Config::application`].
+    /// A database to create at initialisation if there is no [`Config::application`].
     pub database: Option<String>,
     /// More arguments of `initdb` (PostgreSQL): locale and encoding.
     pub initdb_args: Vec<String>,
-    /// A folder of scripts that are run once, when the first database is initialised; as the server sees it.
+    /// The directory of scripts that run once at bootstrap, as the server sees it.
     pub init_scripts: Option<PathBuf>,
     /// Memory for the server's main cache, MiB. Default 64.
     pub cache_mb: u64,
-    /// Settings of the user's; those that are Regent's own are refused ([`server_settings`]).
+    /// The user's database parameters. Those that Regent manages are refused ([`server_settings`]).
     pub server_settings: Vec<(String, String)>,
-    /// People's own rules for clients (PostgreSQL); `None`: whoever has a password gets in.
+    /// The user's client authentication rules (PostgreSQL). `None` admits any client with a valid password.
     pub client_rules: Option<RulesSource>,
-    /// Who the server is to those of other members, and they to it.
+    /// Replication TLS: the identities by which this server and those of other members verify each other.
     pub wire: Arc<ReplicationTls>,
 }
 
 /// The application's account.
 #[derive(Clone, Debug)]
 pub struct Application {
-    /// Account name.
     pub user: String,
-    /// Its password.
     pub password: Secret,
-    /// Its database.
     pub database: String,
-    /// An account that owns the database and changes its definitions; the application reads and writes rows then.
-    pub owner: Option<Other>,
-    /// One that only reads.
-    pub reader: Option<Other>,
+    /// An account that owns the database and runs DDL. If set, the application can only read and write rows.
+    pub owner: Option<ExtraAccount>,
+    /// A read-only account.
+    pub reader: Option<ExtraAccount>,
 }
 
-/// An account that is made beside the application's.
+/// An account that is created in addition to the application's.
 #[derive(Clone, Debug)]
-pub struct Other {
-    /// Its name.
+pub struct ExtraAccount {
     pub user: String,
-    /// Its password; without one nobody gets in before [`crate::UserAccounts::renew_password`].
+    /// Without a password, the account cannot log in until [`crate::UserAccounts::renew_password`].
     pub password: Option<Secret>,
 }
 
-// === impl Config ===
-
 impl Config {
-    /// Whether an engine of this kind can be run so. Nothing is touched.
+    /// Validates the configuration for `engine`. Changes nothing.
     ///
     /// # Errors
-    /// [`Fault::Refused`]: a server setting is Regent's own or no name, or a number is missing.
+    /// [`Fault::Refused`]: a parameter is managed by Regent or has an invalid name, or an ID or port is missing.
     pub(crate) fn check(&self, engine: EngineKind) -> Result<(), EngineError> {
         let refuse = |detail: String| Err(EngineError::new("read the configuration", Fault::Refused, detail));
         for (name, value) in &self.server_settings {
-            if let Err(bad) = server_settings::check_value(engine, name, value) {
-                return refuse(bad.to_string());
+            if let Err(error) = server_settings::check_value(engine, name, value) {
+                return refuse(error.to_string());
             }
-            if server_settings::is_without_effect(engine, name) || server_settings::is_tolerated(engine, name, value) {
+            if server_settings::is_ignored(engine, name) || server_settings::is_tolerated(engine, name, value) {
                 tracing::warn!(name, "Ignoring a database parameter that Regent manages");
             }
-            if let Err(runs) = server_settings::check_run(engine, name, value) {
-                tracing::warn!("Ignoring a database parameter: {runs}");
+            if let Err(reason) = server_settings::check_init_sql(engine, name, value) {
+                tracing::warn!("Ignoring a database parameter: {reason}");
             }
             if value.contains('\0') {
                 return refuse(format!("the value of server setting '{name}' cannot be passed as a program argument"));
@@ -127,12 +122,12 @@ impl Config {
         Ok(())
     }
 
-    /// The database of the first start, in which its scripts run.
+    /// The database that is created at bootstrap. The bootstrap scripts run in it.
     pub(crate) fn first_database(&self) -> Option<&str> {
         self.application.as_ref().map(|application| application.database.as_str()).or(self.database.as_deref())
     }
 
-    /// `bind-address` of the MySQL family: where clients come, and where the agent comes.
+    /// `bind-address` for MySQL and MariaDB: the client address, and loopback for the agent.
     pub(crate) fn family_bind_address(&self) -> String {
         bind_address(&self.listen)
     }
@@ -144,7 +139,7 @@ pub fn replication_account(member: MemberId) -> String {
     format!("regent_m{}", member.0)
 }
 
-/// The probe of the clients' port comes from 127.0.0.1, whatever the address for clients is.
+/// Adds 127.0.0.1 if necessary, because the agent probes the client port there.
 pub(crate) fn bind_address(listen: &str) -> String {
     match listen {
         "" | "*" | "0.0.0.0" | "::" | "127.0.0.1" => listen.to_owned(),
@@ -152,18 +147,18 @@ pub(crate) fn bind_address(listen: &str) -> String {
     }
 }
 
-/// Files by which the data directory of another engine than `own` is known.
+/// Marker files that identify the data directory of an engine other than `own`.
 pub(crate) fn foreign_files(own: EngineKind) -> Vec<PathBuf> {
-    let marks =
+    let markers =
         [(EngineKind::Mysql, "mysql.ibd"), (EngineKind::Mariadb, "aria_log_control"), (EngineKind::Postgres, "PG_VERSION")];
-    marks.into_iter().filter(|(kind, _)| *kind != own).map(|(_, file)| file.into()).collect()
+    markers.into_iter().filter(|(kind, _)| *kind != own).map(|(_, file)| file.into()).collect()
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
 
-    /// Member 2 with these settings of the user's.
+    /// The configuration of member 2, with these database parameters.
     pub(crate) fn config(settings: &[(&str, &str)]) -> Config {
         Config {
             member: MemberId(2),
@@ -188,12 +183,12 @@ pub(crate) mod tests {
         }
     }
 
-    /// It would found a cluster, and no replica could ever follow.
+    /// The cluster would bootstrap, but no replica could ever connect.
     #[test]
-    fn a_replication_password_that_mysqls_replicas_do_not_take_is_refused_at_once() {
-        let with = |length| Config { admin_port: 1, replication_password: Secret::new("p".repeat(length)), ..config(&[]) };
-        assert!(with(32).check(EngineKind::Mysql).is_ok());
-        assert!(with(33).check(EngineKind::Mysql).is_err_and(|error| error.detail.contains("shorten it on all members")));
-        assert!(with(33).check(EngineKind::Postgres).is_ok());
+    fn overlong_mysql_replication_password_is_refused() {
+        let with_length = |length| Config { admin_port: 1, replication_password: Secret::new("p".repeat(length)), ..config(&[]) };
+        assert!(with_length(32).check(EngineKind::Mysql).is_ok());
+        assert!(with_length(33).check(EngineKind::Mysql).is_err_and(|error| error.detail.contains("shorten it on all members")));
+        assert!(with_length(33).check(EngineKind::Postgres).is_ok());
     }
 }

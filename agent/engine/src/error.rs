@@ -4,23 +4,21 @@ use std::fmt;
 
 use regent_core::Reason;
 
-/// A failed call: what was tried, what went wrong, in the server's words where it has any.
+/// A failed engine call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EngineError {
-    /// What was tried: a bare verb ("freeze", "open a connection").
+    /// The attempted action, as a verb phrase ("freeze", "open a connection").
     pub doing: &'static str,
-    /// What kind of fault.
     pub fault: Fault,
-    /// In the server's or the system's words.
+    /// The message from the server or the operating system.
     pub detail: String,
 }
 
-/// Kinds of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// No answer within the deadline; the outcome is unknown.
+    /// No reply within the deadline; the outcome is unknown.
     Timeout,
-    /// Nobody listens, or the connection broke.
+    /// The connection was refused or lost.
     Unreachable,
     /// No connection slot is left.
     TooManyConnections,
@@ -34,37 +32,35 @@ pub enum Fault {
     ReadOnly,
     /// A session holds a lock on the whole server: a backup's, or `FLUSH TABLES WITH READ LOCK`.
     Locked,
-    /// PostgreSQL has no transaction number left: reading and VACUUM go on.
+    /// PostgreSQL has run out of transaction IDs. Reads and VACUUM still work.
     Wraparound,
-    /// PostgreSQL: text is sorted otherwise than when its indexes were made. They miss rows, and unique ones let doubles in.
+    /// PostgreSQL: the collation has changed since the indexes were built. They miss rows, and unique ones allow duplicates.
     Collation,
     /// PostgreSQL: the server runs without `postgresql.conf`, which it could not read.
     SettingsFile,
-    /// MariaDB: tables whose rows a crash may leave otherwise than the replicas have them.
+    /// MariaDB: some tables are not crash-safe, so a crash can make them differ from the replicas.
     CrashUnsafe,
     /// MariaDB: the system tables are of an older version than the server.
     SystemTables,
-    /// The archive of the WAL takes no more, or not everything.
+    /// WAL archiving fails or is incomplete.
     Archive,
-    /// PostgreSQL: a reader of changes is away, and its slot costs room.
+    /// PostgreSQL: a CDC consumer is inactive, and its slot uses disk space.
     Reader,
-    /// PostgreSQL: people's own rules for clients are wrong, or cannot be read.
+    /// PostgreSQL: the user's client authentication rules are invalid or unreadable.
     Rules,
-    /// The histories have parted, or the source lacks what we need: only a reclone helps.
+    /// The histories have diverged, or the source lacks required transactions. Only a reclone helps.
     Diverged,
     /// The data belong to another cluster or engine.
     Foreign,
     /// The server refused and nothing has changed.
     Refused,
-    /// A program of the server's image is missing.
+    /// A binary is missing from the server's image.
     Missing,
     /// A tool failed.
     Tool,
-    /// Anything else that the server said.
+    /// Any other server error.
     Server,
 }
-
-// === impl Fault ===
 
 impl Fault {
     /// Whether it is certain that nothing has changed.
@@ -73,7 +69,7 @@ impl Fault {
         matches!(self, Self::Refused | Self::Denied | Self::TooManyConnections | Self::ReadOnly | Self::Foreign)
     }
 
-    /// What to do, where the fault alone tells it.
+    /// The remedy, if the kind of fault determines it.
     #[must_use]
     pub fn remedy(self) -> Option<&'static str> {
         match self {
@@ -119,7 +115,7 @@ impl Fault {
         })
     }
 
-    /// The word used in metrics.
+    /// The label value in metrics.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -149,8 +145,6 @@ impl Fault {
     }
 }
 
-// === impl EngineError ===
-
 impl EngineError {
     /// The same error, naming the object that it is about.
     pub(crate) fn about(self, object: impl std::fmt::Display) -> Self {
@@ -162,14 +156,13 @@ impl EngineError {
         Some(self.detail.strip_suffix(')')?.rsplit_once('(')?.1).filter(|code| code.len() == 5)
     }
 
-    pub(crate) fn unsupported(doing: &'static str) -> Self {
-        Self::new(doing, Fault::Refused, "this engine does not support it")
+    pub(crate) fn unsupported(action: &'static str) -> Self {
+        Self::new(action, Fault::Refused, "this engine does not support it")
     }
 
-    /// A failed call.
     #[must_use]
-    pub fn new(doing: &'static str, fault: Fault, detail: impl Into<String>) -> Self {
-        Self { doing, fault, detail: detail.into() }
+    pub fn new(action: &'static str, fault: Fault, detail: impl Into<String>) -> Self {
+        Self { doing: action, fault, detail: detail.into() }
     }
 }
 
@@ -186,7 +179,7 @@ impl fmt::Display for EngineError {
 
 impl std::error::Error for EngineError {}
 
-/// The last lines of a tool's output that say something, in one.
+/// Joins the last `count` non-empty lines of a tool's output into one line.
 #[must_use]
 pub fn last_lines(tail: &str, count: usize) -> String {
     let lines: Vec<&str> = tail.lines().filter(|line| !line.trim().is_empty()).collect();

@@ -1,15 +1,15 @@
 //! Preflight checks of a running server before adoption: blockers, the settings that Regent overrides, and those that it keeps.
 //!
 //! ```text
-//!   the old server ── questions only ──► facts ── judge, pure ──► findings, each with its remedy
-//!                                          └────────────────────► Heritage: what the adoption needs once that server is stopped
+//!   old server ── read-only queries ──► facts ── pure checks ──► findings, each with its remedy
+//!                                         └────────────────────► SourceProfile: what adoption needs after the server has stopped
 //! ```
 
 pub(crate) mod family;
 mod family_facts;
-pub(crate) mod family_outside;
 mod family_settings;
-mod touched;
+pub(crate) mod family_source;
+mod runtime_changes;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,152 +20,142 @@ use regent_supervisor::protocol::FileContent;
 use serde::{Deserialize, Serialize};
 
 use crate::client_rules::ClientRules;
+pub use crate::compat::names::examine::*;
 use crate::config::Secret;
 use crate::error::EngineError;
 use crate::postgres;
 
-/// Where the old server is asked, and by whom.
+/// The socket and account with which to query the old server.
 #[derive(Clone, Debug)]
-pub struct Access {
-    /// The directory of its socket.
+pub struct SocketLogin {
+    /// The directory that contains the socket.
     pub directory: PathBuf,
-    /// The socket's name in it.
+    /// The socket's file name.
     pub socket: String,
-    /// A person's account that may read everything.
+    /// A user account that can read everything.
     pub user: String,
-    /// Its password; empty where the server goes by the user of the process.
+    /// Empty if the server authenticates by the operating system user.
     pub password: Secret,
 }
 
-/// Something that was found out, with what to do about it.
+/// A preflight blocker or warning, with its remedy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// Whether it keeps the server from being adopted.
+    /// Whether this is a blocker, which prevents the adoption.
     pub refuses: bool,
-    /// What it is.
+    /// The description of the problem.
     pub what: String,
-    /// What to do; empty where there is nothing.
+    /// Empty if no action is needed.
     pub remedy: String,
 }
 
-/// What an adoption needs to know of the old server once that is stopped.
+/// The facts about the old server that an adoption needs after the server has stopped.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Heritage {
-    /// As the server said it.
+pub struct SourceProfile {
+    /// As the server reports it.
     pub version: String,
-    /// The superuser that `initdb` made (PostgreSQL).
+    /// The superuser that `initdb` created (PostgreSQL).
     pub superuser: String,
-    /// How far its history goes, where a new log would begin anew (MariaDB).
+    /// `gtid_binlog_state`, which a new binlog would otherwise lose (MariaDB).
     pub gtid_state: String,
-    /// Whom it receives from, if anybody. One that it only was told of once is none.
+    /// The host that it replicates from. Empty if no receiver is running, even if a source is configured.
     pub upstream: String,
-    /// Whether clients can write there.
+    /// Whether clients can write.
     pub writable: bool,
-    /// How much of its history it holds.
-    pub held: Holdings,
-    /// Who receives from it.
+    /// The server's position.
+    pub held: ServerPosition,
+    /// Its replicas.
     pub followers: Vec<String>,
-    /// The list of its binary logs (MySQL, MariaDB).
+    /// The path of its binlog index (MySQL, MariaDB).
     pub log_index: String,
-    /// People's settings for `database.server_settings`.
+    /// The user's parameters, for `database.server_settings`.
     pub settings: BTreeMap<String, String>,
-    /// Files for the data directory: they go to all members with it (PostgreSQL).
+    /// Files to put into the data directory, so that clones carry them to all members (PostgreSQL).
     pub files: Vec<FileContent>,
-    /// People's own rules for clients, where they say more than that people have passwords (PostgreSQL).
+    /// The user's client authentication rules, if they go beyond requiring a password (PostgreSQL).
     pub rules: Option<ClientRules>,
-    /// Settings that were people's, and are Regent's own: what they said.
+    /// The previous values of the user's parameters that Regent now manages.
     pub taken: BTreeMap<String, String>,
-    /// What keeps members that cannot clone it, being of a later series, from reading its dump (MySQL).
+    /// Blockers that apply only to members of a later major version, which load a dump because they cannot clone (MySQL).
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub of_a_dump: Vec<Finding>,
-    /// Whether it has loaded the plugin by which others clone it (MySQL). Nobody knows before whether it can.
+    /// Whether the clone plugin is loaded (MySQL). Only loading it shows whether it is available.
     #[serde(skip)]
     pub gives_clones: bool,
-    /// Whether it is dumped whatever the members are: it is managed, or has no GTIDs (MySQL).
+    /// Whether members of any version need a dump, because the source is a managed database or has no GTIDs (MySQL).
     #[serde(skip)]
     pub is_dumped: bool,
 }
 
-/// How much a server holds, as far as it can tell: to be compared with what its replicas hold.
+/// A server's position, if known, for comparison with its replicas.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Holdings {
+pub struct ServerPosition {
     /// See [`crate::Status::system_id`].
     pub system_id: String,
-    /// `None` where it has no GTIDs (MySQL, MariaDB).
+    /// `None` if the server has no GTIDs (MySQL, MariaDB).
     pub position: Option<Position>,
 }
 
-/// What the old server has told.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Examined {
-    /// All at once; what refuses comes first.
+pub struct PreflightReport {
+    /// Blockers come first.
     pub findings: Vec<Finding>,
-    /// What it holds, in words.
+    /// A summary of the server's contents, for display.
     pub holds: String,
-    /// For the adoption.
-    pub heritage: Heritage,
+    pub heritage: SourceProfile,
 }
 
-/// Asks the old server everything. Changes nothing.
-///
-/// # Errors
-/// It cannot be asked: what it refuses, with a remedy.
-pub async fn examine(kind: EngineKind, access: &Access) -> Result<Examined, EngineError> {
-    let mut examined = match kind {
-        EngineKind::Postgres => postgres::examine(access).await?,
-        EngineKind::Mysql | EngineKind::Mariadb => family::examine(kind, access).await?,
+/// Runs the preflight checks on the old server. Changes nothing.
+pub async fn examine(kind: EngineKind, login: &SocketLogin) -> Result<PreflightReport, EngineError> {
+    let mut report = match kind {
+        EngineKind::Postgres => postgres::examine(login).await?,
+        EngineKind::Mysql | EngineKind::Mariadb => family::examine(kind, login).await?,
     };
-    examined.findings.sort_by_key(|finding| !finding.refuses);
-    Ok(examined)
+    report.findings.sort_by_key(|finding| !finding.refuses);
+    Ok(report)
 }
 
-/// Whether a setting was people's and is Regent's own from now on.
-pub(crate) fn is_taken(kind: EngineKind, name: &str) -> bool {
-    server_settings::check(kind, name).is_err() || server_settings::is_without_effect(kind, name)
+/// Whether Regent manages this parameter, overriding the user's value.
+pub(crate) fn is_managed(kind: EngineKind, name: &str) -> bool {
+    server_settings::check(kind, name).is_err() || server_settings::is_ignored(kind, name)
 }
 
-/// The first of many, and how many more there are.
-pub(crate) fn some(names: &[String]) -> String {
-    const SHOWN: usize = 5;
-    let shown = names.iter().take(SHOWN).map(String::as_str).collect::<Vec<_>>().join(", ");
-    match names.len().saturating_sub(SHOWN) {
+/// Lists the first few names and counts the rest.
+pub(crate) fn short_list(names: &[String]) -> String {
+    const MAX_SHOWN: usize = 5;
+    let shown = names.iter().take(MAX_SHOWN).map(String::as_str).collect::<Vec<_>>().join(", ");
+    match names.len().saturating_sub(MAX_SHOWN) {
         0 => shown,
         more => format!("{shown} and {more} more"),
     }
 }
 
-// === impl Holdings ===
-
-impl Holdings {
-    /// Whether everything that `other` holds is here; `None` where one of them does not tell.
+impl ServerPosition {
+    /// Whether this server has every transaction of `other`. `None` if either position is unknown.
     #[must_use]
     pub fn contains(&self, other: &Self) -> Option<bool> {
-        let (mine, theirs) = self.position.as_ref().zip(other.position.as_ref())?;
-        Some(self.system_id == other.system_id && mine.contains(theirs))
+        let (own, other_position) = self.position.as_ref().zip(other.position.as_ref())?;
+        Some(self.system_id == other.system_id && own.contains(other_position))
     }
 }
 
-// === impl Finding ===
-
 impl Finding {
-    /// Keeps the server from being adopted.
     #[must_use]
-    pub fn refuse(what: impl Into<String>, remedy: impl Into<String>) -> Self {
+    pub fn blocker(what: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { refuses: true, what: what.into(), remedy: remedy.into() }
     }
 
-    /// People should know it.
     #[must_use]
-    pub fn tell(what: impl Into<String>, remedy: impl Into<String>) -> Self {
+    pub fn warning(what: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { refuses: false, what: what.into(), remedy: remedy.into() }
     }
 
-    /// One that names what it is about; none where there are no names.
-    pub(crate) fn about(refuses: bool, names: &[String], what: &str, remedy: &str) -> Option<Self> {
-        let named = || Self { refuses, what: format!("{what}: {}", some(names)), remedy: remedy.to_owned() };
-        (!names.is_empty()).then(named)
+    /// A finding that lists the affected objects. `None` if `names` is empty.
+    pub(crate) fn about(is_blocker: bool, names: &[String], what: &str, remedy: &str) -> Option<Self> {
+        let finding = || Self { refuses: is_blocker, what: format!("{what}: {}", short_list(names)), remedy: remedy.to_owned() };
+        (!names.is_empty()).then(finding)
     }
 }
 
@@ -181,20 +171,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_list_is_cut_and_counted() {
+    fn long_list_is_truncated_with_a_count() {
         let names: Vec<String> = (1..=7).map(|number| format!("t{number}")).collect();
-        assert_eq!(some(&names), "t1, t2, t3, t4, t5 and 2 more");
-        assert_eq!(some(&names[..1]), "t1");
+        assert_eq!(short_list(&names), "t1, t2, t3, t4, t5 and 2 more");
+        assert_eq!(short_list(&names[..1]), "t1");
         assert_eq!(Finding::about(true, &[], "tables", ""), None);
     }
 
     #[test]
-    fn a_server_that_does_not_tell_what_it_holds_is_contained_in_none() {
-        let held = |gtids: &str| Holdings { position: gtids.parse().ok().map(Position::Mariadb), ..Holdings::default() };
-        assert_eq!(held("0-1-9").contains(&held("0-1-7")), Some(true));
-        assert_eq!(held("0-1-9").contains(&held("0-1-7,0-2-8")), Some(false));
-        assert_eq!(held("0-1-9").contains(&Holdings::default()), None);
-        let other = Holdings { system_id: "7".to_owned(), ..held("0-1-7") };
-        assert_eq!(held("0-1-9").contains(&other), Some(false));
+    fn containment_needs_known_positions_and_the_same_system_id() {
+        let server =
+            |gtids: &str| ServerPosition { position: gtids.parse().ok().map(Position::Mariadb), ..ServerPosition::default() };
+        assert_eq!(server("0-1-9").contains(&server("0-1-7")), Some(true));
+        assert_eq!(server("0-1-9").contains(&server("0-1-7,0-2-8")), Some(false));
+        assert_eq!(server("0-1-9").contains(&ServerPosition::default()), None);
+        let other = ServerPosition { system_id: "7".to_owned(), ..server("0-1-7") };
+        assert_eq!(server("0-1-9").contains(&other), Some(false));
     }
 }

@@ -1,8 +1,8 @@
 //! The source server: an external primary that takes the writes until the cutover.
 //!
 //! ```text
-//!   examine ──► admit: Regent's accounts, which come to all members with its data ──► look, periodically
-//!   close ──► its last position ──► it stays closed; or open: it goes on as before
+//!   examine ──► admit: create Regent's accounts, which reach all members with the data ──► look: poll the status
+//!   close: block writes ──► final position ──► writes stay blocked; or open: unblock them
 //! ```
 //!
 //! Members replicate from it as from any primary, with the accounts that Regent creates there.
@@ -14,114 +14,99 @@ use regent_core::{MemberId, Position};
 
 use crate::config::Secret;
 use crate::error::{EngineError, Fault};
-use crate::examine::Examined;
+use crate::examine::PreflightReport;
 use crate::host::Host;
 
-/// Where it is, and who may administer it.
+/// The source server's address and administrative login.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct SourceEndpoint {
     /// Its host, as all members reach it.
     pub host: String,
-    /// Its port.
     pub port: u16,
-    /// A person's account with all rights.
+    /// A user account with all privileges.
     pub login: String,
-    /// Its password.
     pub password: Secret,
-    /// Whether it belongs to another cluster of Regent's: accounts come to all servers there, and that cluster's agents close it.
+    /// Whether it belongs to another Regent cluster. New accounts then replicate to all servers there, and that cluster's agents
+    /// block its writes.
     pub is_site: bool,
-    /// Whether people end its writes themselves before a take-over (MySQL, MariaDB).
+    /// Whether the operator blocks its writes manually before the cutover (MySQL, MariaDB).
     pub closed_by_hand: bool,
 }
 
-/// What it says of itself.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Look {
-    /// All that it has written.
+pub struct SourceStatus {
+    /// Covers every transaction that the source has written.
     pub position: Position,
     /// See [`crate::Status::system_id`].
     pub system_id: String,
-    /// As it prints it.
+    /// As the server reports it.
     pub version: String,
-    /// Whether [`ExternalServer::close`] has begun to close it, and [`ExternalServer::open`] has not undone that.
+    /// Whether [`ExternalServer::close`] has started to block writes, and [`ExternalServer::open`] has not undone that.
     pub closed: bool,
     /// Whether its clients can write.
     pub writable: bool,
-    /// Why it cannot be followed, with the remedy; empty when it can.
+    /// The problem that prevents replication from it, with the remedy. Empty if there is none.
     pub trouble: String,
-    /// What people have yet to do before a take-over; empty where that is Regent's part.
+    /// The operator's remaining steps before the cutover. Empty if Regent performs them.
     pub to_do: String,
 }
 
-/// The right to close or open it, which another agent may have by now. Asked once a session is there: whoever closes it ends all others.
+/// The authority to block or unblock the source's writes, which may have passed to another agent. It is checked after connecting,
+/// because an agent that blocks writes ends all other sessions.
 #[async_trait]
 pub trait Permit: Send + Sync {
-    /// Whether it still holds.
+    /// Whether this agent still has the authority.
     async fn holds(&self) -> bool;
 }
 
-/// The server outside.
 #[async_trait]
 pub trait ExternalServer: Send + Sync {
-    /// Asks everything that members need of it, and what cannot come along. Changes nothing.
-    ///
-    /// # Errors
-    /// It cannot be asked: why, and what to do.
-    async fn examine(&self, members: &[MemberId]) -> Result<Examined, EngineError>;
+    /// Runs the preflight checks: what members need, and what cannot be migrated. Changes nothing.
+    async fn examine(&self, members: &[MemberId]) -> Result<PreflightReport, EngineError>;
 
-    /// Makes the accounts there by which members receive, and what they need in the data. What is there already stays.
-    ///
-    /// # Errors
-    /// It did not take them.
+    /// Creates the members' replication accounts on the source, and the objects that they need in the data. Keeps existing ones.
     async fn admit(&self, members: &[MemberId]) -> Result<(), EngineError>;
 
-    /// One look.
+    /// Reads the source's status.
     ///
     /// # Errors
-    /// It does not answer, or not to this account.
-    async fn look(&self, deadline: Duration) -> Result<Look, EngineError>;
+    /// The source is unreachable, or rejects the login.
+    async fn look(&self, deadline: Duration) -> Result<SourceStatus, EngineError>;
 
-    /// Succeeds always: [`ExternalServer::copy`] compares each table with its source.
-    ///
-    /// # Errors
-    /// None.
+    /// Always succeeds: [`ExternalServer::copy`] compares each table with its source.
     #[deprecated(note = "the copy is checked while it is made")]
     async fn check_copy(&self) -> Result<(), EngineError> {
         Ok(())
     }
 
-    /// Makes a complete copy as [`crate::traits::Reclone::reclone`] does, where it gives members none as a primary would. Says whether it did.
-    ///
-    /// # Errors
-    /// As there.
+    /// Takes the place of [`crate::traits::Reclone::reclone`] if the source cannot serve a clone. Returns whether it created a
+    /// copy.
     async fn copy(&self, _host: &dyn Host, _members: &[MemberId]) -> Result<bool, EngineError> {
         Ok(false)
     }
 
-    /// After a copy was made of it and swapped in: gives the copy people's settings, where they do not lie in the data.
-    ///
-    /// # Errors
-    /// It lacks them.
+    /// After a copy of the source is swapped in, adds the user's settings that are stored outside the data directory.
     async fn inherit(&self, host: &dyn Host) -> Result<(), EngineError>;
 
-    /// Called before another site is closed, while people write there: has its server stop the sooner.
+    /// Shortens the shutdown of another site's primary. Called while that still takes writes.
     ///
     /// # Errors
-    /// It stops in its own time.
+    /// The shutdown may take longer.
     async fn prepare(&self, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
 
-    /// Ends all writes, for good, also after a restart. Returns all that was ever acknowledged. Safe to repeat.
+    /// Blocks all writes, even across a restart. The returned position covers every acknowledged write. Safe to repeat.
     ///
     /// # Errors
-    /// It may be closed all the same: open it.
+    /// Writes may be blocked anyway: call `open`.
     async fn close(&self, permit: &dyn Permit, deadline: Duration) -> Result<Position, EngineError>;
 
-    /// The same where people have ended all writes ([`Place::closed_by_hand`]). Changes nothing there.
+    /// Verifies that the operator has blocked writes ([`SourceEndpoint::closed_by_hand`]), and returns the final position.
+    /// Changes nothing.
     ///
     /// # Errors
-    /// Somebody may write still: how to keep him from it.
+    /// A client can still write. The error says how to prevent that.
     async fn closed(&self, _deadline: Duration) -> Result<Position, EngineError> {
         Err(EngineError::new(
             "verify that writes have stopped",
@@ -130,15 +115,12 @@ pub trait ExternalServer: Send + Sync {
         ))
     }
 
-    /// While it is closed: ends the sessions of those who got in all the same.
-    ///
-    /// # Errors
-    /// It cannot be asked.
+    /// While writes are blocked, ends the sessions of clients that have connected anyway.
     async fn keep_out(&self, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Takes back what [`ExternalServer::close`] did; nothing where that did nothing.
+    /// Unblocks writes by undoing [`ExternalServer::close`]. Does nothing if that had no effect.
     ///
     /// # Errors
-    /// It may still be closed.
+    /// Writes may still be blocked.
     async fn open(&self, permit: &dyn Permit, deadline: Duration) -> Result<(), EngineError>;
 }

@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use regent_supervisor::protocol::{Ask, Done};
+use regent_supervisor::protocol::{Rpc, RpcReply};
 
 use crate::error::EngineError;
 
-/// The supervisor beside the server.
+/// The local server's supervisor.
 #[async_trait]
 pub trait Host: Send + Sync {
-    /// Asks the supervisor, and waits for its reply.
+    /// Sends a request to the supervisor, and waits for the reply.
     ///
     /// # Errors
-    /// [`crate::Fault::Tool`] with the supervisor's words, [`crate::Fault::Timeout`], [`crate::Fault::Unreachable`].
-    async fn ask(&self, what: Ask, deadline: Duration) -> Result<Done, EngineError>;
+    /// [`crate::Fault::Tool`] with the supervisor's message, [`crate::Fault::Timeout`], [`crate::Fault::Unreachable`].
+    async fn ask(&self, request: Rpc, deadline: Duration) -> Result<RpcReply, EngineError>;
 
-    /// Tells how far a long job has come, 0..=1, in words.
-    fn progress(&self, share: f64, what: &str);
+    /// Reports the progress of a long job: the completed fraction (0..=1) and the current step.
+    fn progress(&self, fraction: f64, step: &str);
 }

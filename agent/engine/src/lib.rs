@@ -41,27 +41,28 @@ pub mod verify;
 
 use std::time::Duration;
 
+pub use crate::compat::names::root::*;
 pub use compat::*;
 pub use config::{Config, Secret};
 pub use error::{EngineError, Fault};
-pub use examine::{Access, Examined, Finding, Heritage, Holdings};
-pub use external::{ExternalServer, Look, Permit, Place};
+pub use examine::{Finding, PreflightReport, ServerPosition, SocketLogin, SourceProfile};
+pub use external::{ExternalServer, Permit, SourceEndpoint, SourceStatus};
 pub use host::Host;
-pub use log_retention::Stored;
-pub use major_upgrade::{Ancestor, Lineage, MajorUpgrade};
+pub use log_retention::ArchivedLog;
+pub use major_upgrade::{MajorUpgrade, OldInstallation, UpgradeProfile};
 pub use mariadb::Mariadb;
 pub use mysql::Mysql;
-pub use mysql_family::external_files::{homes, leads_elsewhere, parts_data};
+pub use mysql_family::external_files::{external_dirs, is_external_path, relocates_data};
 pub use partial_restore::{Part, PartialRestore};
-pub use password_recovery::Renewal;
-pub use passwords::{Passwords, check_member};
+pub use password_recovery::PasswordReset;
+pub use passwords::{Passwords, check_replication_password};
 pub use postgres::Postgres;
-pub use replication_tls::{Authority, Certificate, DatabaseCa, ReplicationTls, Shown};
+pub use replication_tls::{Authority, Certificate, DatabaseCa, ReplicationTls, ServerChain};
 pub use secret::proof;
-pub use temporary::{Replayed, TemporaryOps};
+pub use temporary::{ReplayProgress, TemporaryOps};
 pub use types::*;
 pub use user_accounts::{Login, NewPassword, UserAccounts};
 pub use verify::Contents;
 
 /// For a start before which the supervisor reads the newest binary log: up to a GiB, from a cold disk.
-const READ_LOG: Duration = Duration::from_secs(60);
+const LOG_SCAN_TIMEOUT: Duration = Duration::from_secs(60);

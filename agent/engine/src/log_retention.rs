@@ -7,23 +7,21 @@ use std::time::Duration;
 
 use regent_core::Position;
 
-/// What the backups have of the log.
+/// How much of the WAL or binlog is archived.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Stored {
-    /// All of this.
+pub struct ArchivedLog {
+    /// The archive is complete up to this position.
     pub position: Position,
-    /// Everything that was acknowledged so long ago.
+    /// The archive has every write that was acknowledged at least this long ago.
     pub age: Duration,
-    /// Free on the volume of the log, bytes.
+    /// Free space on the log's volume, in bytes.
     pub room: Option<u64>,
 }
 
-// === impl Stored ===
-
-impl Stored {
+impl ArchivedLog {
     /// Whether the server can afford to keep `bytes`: a third of what would be free without them.
-    pub(crate) fn affords(&self, bytes: u64) -> bool {
-        self.room.is_none_or(|room| bytes.saturating_mul(2) <= room)
+    pub(crate) fn can_retain(&self, bytes: u64) -> bool {
+        self.room.is_none_or(|free| bytes.saturating_mul(2) <= free)
     }
 }
 
@@ -34,9 +32,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_third_of_the_room_is_the_most() {
-        let stored = |room| Stored { position: Position::empty(EngineKind::Mysql), age: Duration::ZERO, room };
-        assert!(stored(Some(200)).affords(100) && !stored(Some(200)).affords(101));
-        assert!(stored(None).affords(u64::MAX), "nobody knows the room: the server's own limits count");
+    fn retention_is_limited_to_a_third_of_the_space() {
+        let archived = |free| ArchivedLog { position: Position::empty(EngineKind::Mysql), age: Duration::ZERO, room: free };
+        assert!(archived(Some(200)).can_retain(100) && !archived(Some(200)).can_retain(101));
+        assert!(archived(None).can_retain(u64::MAX), "nobody knows the room: the server's own limits count");
     }
 }

@@ -1,7 +1,7 @@
 //! Major version upgrade of a data directory.
 //!
 //! ```text
-//!   a copy of the data ─ start, promote, stop ─► [ old ] ─ initdb, pg_upgrade ─► [ new ] ─ start, look around, stop ─► a first database
+//!   copy of the data ─ start, promote, stop ─► [ old ] ─ initdb, pg_upgrade ─► [ new ] ─ start, analyze, stop ─► initial database
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
+pub use crate::compat::names::major_upgrade::*;
 use crate::error::EngineError;
 use crate::host::Host;
 
-/// What the new version's first database must have in common with the old one.
+/// The properties that the new version's data directory must share with the old one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Lineage {
-    /// Who made the old one.
+pub struct UpgradeProfile {
+    /// The bootstrap superuser of the old data directory.
     pub superuser: String,
     /// Arguments of `initdb`.
     pub initdb: Vec<String>,
@@ -23,50 +24,40 @@ pub struct Lineage {
     pub carried: Vec<(String, String)>,
 }
 
-/// The old version: data that nobody needs any more as they are, and its programs.
+/// The old version's binaries, and a disposable copy of its data.
 #[derive(Clone, Debug)]
-pub struct Ancestor {
+pub struct OldInstallation {
     /// The data directory, whose server is stopped.
     pub data_dir: PathBuf,
-    /// The folder of its programs.
+    /// The directory of its binaries.
     pub programs: PathBuf,
     /// See [`MajorUpgrade::part`].
-    pub lineage: Lineage,
+    pub lineage: UpgradeProfile,
 }
 
-/// What is asked of private servers of two versions.
+/// The steps of an upgrade, on temporary servers of the old and the new version.
 #[async_trait]
 pub trait MajorUpgrade: Send + Sync {
-    /// On the old one, while it runs: it leaves its history.
+    /// Prepares the running old server: promotes it to a new timeline, and reads its profile.
     ///
     /// # Errors
-    /// What the next version cannot have is named.
-    async fn part(&self, deadline: Duration) -> Result<Lineage, EngineError>;
+    /// The error names what cannot be upgraded.
+    async fn part(&self, deadline: Duration) -> Result<UpgradeProfile, EngineError>;
 
-    /// On the old one, stopped: the tool that upgrades it knows no password.
-    ///
-    /// # Errors
-    /// The supervisor refused.
+    /// Allows logins without a password on the stopped old server, because `pg_upgrade` has none.
     async fn unlock(&self, host: &dyn Host) -> Result<(), EngineError>;
 
-    /// On the new one, whose data directory is empty: fills it with what `old` has. That one is worth nothing afterwards. `programs`: the
-    /// folder of the new version's.
+    /// Upgrades `old` into the new server's empty data directory. `old` is unusable afterwards. `bin_dir` has the new binaries.
     ///
     /// # Errors
-    /// In the tool's words, what the data have that the new version cannot take.
-    async fn inherit(&self, host: &dyn Host, programs: &Path, old: &Ancestor) -> Result<(), EngineError>;
+    /// The data are incompatible with the new version. The error quotes the tool.
+    async fn inherit(&self, host: &dyn Host, bin_dir: &Path, old: &OldInstallation) -> Result<(), EngineError>;
 
-    /// On the new one, while it runs: becomes a primary, and knows at least roughly what its tables hold.
-    ///
-    /// # Errors
-    /// Any of it failed.
+    /// Finishes the upgrade on the running new server: promotes it, and gathers rough table statistics.
     async fn look_around(&self, deadline: Duration) -> Result<(), EngineError>;
 
-    /// After [`MajorUpgrade::look_around`]: runs the statements of [`Lineage::carried`].
-    ///
-    /// # Errors
-    /// A statement failed.
-    async fn restore_carried(&self, _lineage: &Lineage, _deadline: Duration) -> Result<(), EngineError> {
+    /// After [`MajorUpgrade::look_around`]: runs the statements of [`UpgradeProfile::carried`].
+    async fn restore_carried(&self, _profile: &UpgradeProfile, _deadline: Duration) -> Result<(), EngineError> {
         Err(EngineError::unsupported("restore the subscriptions"))
     }
 }

@@ -13,7 +13,7 @@ mod dump;
 mod engine;
 mod errant;
 mod external;
-mod hold;
+mod former_primary;
 mod launch;
 mod marker;
 mod memory_tables;
@@ -26,7 +26,6 @@ mod receive;
 mod receiver_activity;
 mod recover;
 mod relay;
-mod replaced;
 mod review;
 mod role;
 mod stale_connection;
@@ -36,6 +35,7 @@ mod temporary;
 mod upgrade;
 mod user_accounts;
 mod write;
+mod write_lock;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex as StdMutex};
@@ -49,51 +49,52 @@ use tokio::task::JoinHandle;
 
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::session::{Call, Lease, PersistentConnection, Session, SqlError, Target};
+use crate::mysql_family::session::{Call, PersistentConnection, Session, SessionGuard, SqlError, Target};
 use crate::mysql_family::{commit_throttle, connection_reserve, events, external_files, log_retention};
 
 /// The local MariaDB server.
 pub struct Mariadb {
     pub(crate) config: Config,
-    /// Orders; one at a time.
+    /// For commands, one at a time.
     control: Arc<PersistentConnection>,
-    /// Questions: an order that blocks must not silence them.
-    watch: PersistentConnection,
-    /// The write probe: a stalled disk must not silence the questions either.
+    /// For status queries, so that a blocked command does not delay them.
+    monitor: PersistentConnection,
+    /// For the write probe, so that a stalled disk does not delay status queries either.
     probe: PersistentConnection,
     /// For `regent proxy`.
     lookups: PersistentConnection,
+    /// Connects to the client port.
     client: Target,
+    /// Connects to the admin port, with binary logging enabled.
     logged: Target,
-    /// A marker that missed its deadline: it cannot be taken back, and waits for its replica. At most one.
+    /// A marker write that missed its deadline. It cannot be cancelled, and keeps waiting for a replica. At most one.
     marker: Mutex<Option<JoinHandle<Result<(), SqlError>>>>,
-    /// Held by a write of the agent's own that is history, until it is written; and by a demotion, for `read_only` does not bind
-    /// the agent: after it, such a write would part this server from the next primary.
+    /// Serializes the agent's binlogged writes with a demotion. The agent bypasses `read_only`, so such a write after a demotion
+    /// would make this server diverge from the next primary.
     logged_write: Arc<Mutex<()>>,
-    /// Holds up the writes that `read_only` does not stop, from a demotion until the server follows or serves.
-    held: Mutex<Option<Session>>,
-    heard: StdMutex<ReceiverActivity>,
-    /// Whether what the relay logs held when the server started is applied. A new agent does not know: then no position tells it.
+    /// Blocks the writes that bypass `read_only`, from a demotion until the server replicates or is promoted.
+    write_lock: Mutex<Option<Session>>,
+    activity: StdMutex<ReceiverActivity>,
+    /// Whether the relay logs from before the server's start are applied. A restarted agent does not know, and no position shows
+    /// it.
     replayed: AtomicBool,
-    /// Whether the tables are open that its start has emptied.
-    opened: AtomicBool,
-    /// Whether its system tables were looked at since its start.
-    upgraded: AtomicBool,
-    logs: log_retention::ConfiguredExpiry,
-    places: connection_reserve::ConnectionReserve,
-    brake: commit_throttle::CommitThrottle,
+    /// Whether the MEMORY tables, which a restart empties, have been opened since.
+    memory_tables_open: AtomicBool,
+    /// Whether the system tables were checked since the server's start.
+    upgrade_checked: AtomicBool,
+    log_expiry: log_retention::ConfiguredExpiry,
+    reserve: connection_reserve::ConnectionReserve,
+    throttle: commit_throttle::CommitThrottle,
     events: events::Events,
-    parts: crate::mysql_family::partial_restore::Restorer,
-    reviewed: StdMutex<review::ReviewState>,
+    restorer: crate::mysql_family::partial_restore::Restorer,
+    review_state: StdMutex<review::ReviewState>,
 }
 
-// === impl Mariadb ===
-
 impl Mariadb {
-    /// The engine of the server that `config` describes. Nothing is touched.
+    /// Validates `config`. Does not contact the server.
     ///
     /// # Errors
-    /// [`Fault::Refused`]: a user's setting is Regent's own, or a name is reserved.
+    /// [`Fault::Refused`]: the user has set a parameter that Regent manages, or a name is reserved.
     pub fn new(config: Config) -> Result<Self, EngineError> {
         config.check(EngineKind::Mariadb)?;
         external_files::check(&config)?;
@@ -102,12 +103,12 @@ impl Mariadb {
             return Err(EngineError::new("read the configuration", Fault::Refused, detail));
         }
         let target = |port| Target::new("127.0.0.1", port, accounts::ADMIN, &config.admin_password).without_tls();
-        let kept = || PersistentConnection::new(target(config.admin_port).silent());
+        let persistent = || PersistentConnection::new(target(config.admin_port).unlogged());
         let logged_write = Arc::default();
         Ok(Self {
-            control: Arc::new(kept()),
-            watch: kept(),
-            probe: kept(),
+            control: Arc::new(persistent()),
+            monitor: persistent(),
+            probe: persistent(),
             // The few connections of the admin port are kept for failovers.
             lookups: PersistentConnection::new(target(config.port)),
             client: target(config.port),
@@ -115,21 +116,21 @@ impl Mariadb {
             marker: Mutex::new(None),
             events: events::Events::new(target(config.admin_port), Arc::clone(&logged_write)),
             logged_write,
-            held: Mutex::default(),
-            heard: StdMutex::default(),
+            write_lock: Mutex::default(),
+            activity: StdMutex::default(),
             replayed: AtomicBool::new(false),
-            opened: AtomicBool::new(false),
-            upgraded: AtomicBool::new(false),
-            logs: log_retention::ConfiguredExpiry::default(),
-            places: connection_reserve::ConnectionReserve::of(EngineKind::Mariadb),
-            brake: commit_throttle::CommitThrottle::of(EngineKind::Mariadb, &config),
-            parts: crate::mysql_family::partial_restore::Restorer::new(EngineKind::Mariadb, &config),
-            reviewed: StdMutex::default(),
+            memory_tables_open: AtomicBool::new(false),
+            upgrade_checked: AtomicBool::new(false),
+            log_expiry: log_retention::ConfiguredExpiry::default(),
+            reserve: connection_reserve::ConnectionReserve::new(EngineKind::Mariadb),
+            throttle: commit_throttle::CommitThrottle::new(EngineKind::Mariadb, &config),
+            restorer: crate::mysql_family::partial_restore::Restorer::new(EngineKind::Mariadb, &config),
+            review_state: StdMutex::default(),
             config,
         })
     }
 
-    async fn control(&self, call: &Call) -> Result<Lease<'_>, EngineError> {
+    async fn control(&self, call: &Call) -> Result<SessionGuard<'_>, EngineError> {
         Ok(self.control.lock(call).await?)
     }
 }

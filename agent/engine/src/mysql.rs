@@ -1,7 +1,7 @@
 //! MySQL 8.4 and newer: semi-synchronous replication with GTIDs.
 //!
 //! ```text
-//!   control ─┐                              admin port, 127.0.0.1: no limit of connections, no offline mode
+//!   control ─┐                              admin port, 127.0.0.1: exempt from max_connections and offline mode
 //!   status  ─┤
 //!   unlogged ┼─ TLS ─► mysqld ◄─ replicas   `sql_log_bin=0`: accounts
 //!   probe  ──┤                              the same, for the write probe
@@ -13,6 +13,8 @@
 
 mod accounts;
 mod adopt;
+mod agent_exit;
+mod auth_cache;
 mod binlog_position;
 mod by_position;
 mod certificate;
@@ -23,11 +25,8 @@ mod dump;
 mod dump_job;
 mod errant;
 mod external;
-mod gate;
-mod hand_on;
 mod hash;
 mod init_connect;
-mod logins;
 mod passwords;
 mod primary;
 mod proxy_lookups;
@@ -35,6 +34,7 @@ mod read_only_bypass;
 mod reclone;
 mod replica;
 mod settings;
+mod snapshot_barrier;
 mod state;
 mod sync_set;
 mod temporary;
@@ -47,30 +47,30 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-pub(crate) use accounts::check_account;
+pub(crate) use accounts::check_account_sql;
 use async_trait::async_trait;
 use regent_core::settings::Acknowledge;
 use regent_core::{EngineKind, MemberId, Position, server_settings};
-use regent_supervisor::protocol::{Ask, Job, Start, StopMode};
+use regent_supervisor::protocol::{Job, Rpc, Start, StopMode};
 
 use crate::config::{Config, Secret, foreign_files};
 use crate::error::{EngineError, Fault};
-use crate::examine::Heritage;
+use crate::examine::SourceProfile;
 use crate::host::Host;
 use crate::mysql_family::profiler::MysqlProfiler;
-use crate::mysql_family::session::{Call, Lease, PersistentConnection, Target};
+use crate::mysql_family::session::{Call, PersistentConnection, SessionGuard, Target};
 use crate::mysql_family::{
     blockers, clients, commit_throttle, connection_reserve, events, external_files, lock, log_retention, tls,
 };
-use crate::password_recovery::Renewal;
+use crate::password_recovery::PasswordReset;
 use crate::profiler::Profiler;
-use crate::replication_tls::{ReplicationTls, Shown};
+use crate::replication_tls::{ReplicationTls, ServerChain};
 use crate::traits::*;
-use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream, Writer};
-use crate::{READ_LOG, password_recovery, types};
+use crate::types::{Attached, Demoted, Donor, FrozenState, Status, SyncRule, Upstream, Writer};
+use crate::{LOG_SCAN_TIMEOUT, password_recovery, types};
 
 /// For starting the applier after a restart.
-const BEGIN_TO_APPLY: Duration = Duration::from_secs(10);
+const RECOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The agent's account.
 const AGENT: &str = "regent";
@@ -81,41 +81,39 @@ pub struct Mysql {
     control: PersistentConnection,
     status: PersistentConnection,
     unlogged: PersistentConnection,
-    /// The write probe: a change of accounts may wait for a backup's lock.
+    /// For the write probe, because an account change on `unlogged` may wait for a backup's lock.
     probe: PersistentConnection,
     marker: PersistentConnection,
     /// For `regent proxy`.
     lookups: PersistentConnection,
     client_port: Target,
-    /// Set where the server takes nobody there without TLS.
+    /// Set once the client port has refused a login without TLS.
     needs_tls: AtomicBool,
     admin_port: Target,
-    logins: logins::Logins,
-    /// A promotion left its channel behind; removed by the next call that is not urgent.
-    channel_left: AtomicBool,
-    /// All members, as the last order to follow named them: their accounts must exist once we are primary.
+    auth_cache: auth_cache::AuthCache,
+    /// A promotion has left its replication channel configured. The next call that is not urgent removes it.
+    stale_channel: AtomicBool,
+    /// All members, from the last follow order. Their accounts must exist once this server is the primary.
     members: Mutex<BTreeSet<MemberId>>,
-    /// As it was told last.
+    /// The acknowledgement mode for the next start.
     acknowledge: Mutex<Acknowledge>,
-    logs: log_retention::ConfiguredExpiry,
-    places: connection_reserve::ConnectionReserve,
-    brake: commit_throttle::CommitThrottle,
+    log_expiry: log_retention::ConfiguredExpiry,
+    reserve: connection_reserve::ConnectionReserve,
+    throttle: commit_throttle::CommitThrottle,
     events: events::Events,
-    parts: crate::mysql_family::partial_restore::Restorer,
+    restorer: crate::mysql_family::partial_restore::Restorer,
 }
 
-// === impl Mysql ===
-
 impl Mysql {
-    /// An engine for the server that `config` describes. Connects to nothing yet.
+    /// Validates `config`. Does not contact the server.
     ///
     /// # Errors
-    /// [`crate::Fault::Refused`]: a setting of the user's belongs to Regent, or a port or number is missing.
+    /// [`crate::Fault::Refused`]: the user has set a parameter that Regent manages, or an ID or port is missing.
     pub fn new(config: Config) -> Result<Self, EngineError> {
         config.check(EngineKind::Mysql)?;
         external_files::check(&config)?;
         let admin_port = Target::new("127.0.0.1", config.admin_port, AGENT, &config.admin_password);
-        let unlogged = admin_port.clone().silent();
+        let unlogged = admin_port.clone().unlogged();
         Ok(Self {
             control: PersistentConnection::new(admin_port.clone()),
             status: PersistentConnection::new(admin_port.clone()),
@@ -125,27 +123,26 @@ impl Mysql {
             lookups: PersistentConnection::new(admin_port.clone().with_setup("SET SESSION max_execution_time = 2000")),
             needs_tls: false.into(),
             client_port: Target::new("127.0.0.1", config.port, AGENT, &config.admin_password),
-            // `super_read_only` binds the agent too: no write comes after a demotion.
+            // `super_read_only` applies to the agent too, so it cannot write after a demotion.
             events: events::Events::new(admin_port.clone(), Arc::default()),
             admin_port,
-            logins: logins::Logins::new(&config),
-            channel_left: AtomicBool::new(false),
+            auth_cache: auth_cache::AuthCache::new(&config),
+            stale_channel: AtomicBool::new(false),
             members: Mutex::default(),
             acknowledge: Mutex::default(),
-            logs: log_retention::ConfiguredExpiry::default(),
-            places: connection_reserve::ConnectionReserve::of(EngineKind::Mysql),
-            brake: commit_throttle::CommitThrottle::of(EngineKind::Mysql, &config),
-            parts: crate::mysql_family::partial_restore::Restorer::new(EngineKind::Mysql, &config),
+            log_expiry: log_retention::ConfiguredExpiry::default(),
+            reserve: connection_reserve::ConnectionReserve::new(EngineKind::Mysql),
+            throttle: commit_throttle::CommitThrottle::new(EngineKind::Mysql, &config),
+            restorer: crate::mysql_family::partial_restore::Restorer::new(EngineKind::Mysql, &config),
             config,
         })
     }
 
-    /// The control connection.
-    async fn control(&self, call: &Call) -> Result<Lease<'_>, EngineError> {
+    async fn control(&self, call: &Call) -> Result<SessionGuard<'_>, EngineError> {
         Ok(self.control.lock(call).await?)
     }
 
-    /// Where a file of ours lies in the run directory, as the server sees it.
+    /// The path of a file in the run directory, as the server sees it.
     fn run_file(&self, name: &str) -> std::path::PathBuf {
         self.config.run_dir.join(name)
     }
@@ -198,14 +195,14 @@ impl Lifecycle for Mysql {
         let env = vec![("MALLOC_ARENA_MAX".into(), "4".into())];
         let foreign = foreign_files(EngineKind::Mysql);
         let mut remove = self.stale_files();
-        remove.push(password_recovery::FILE.into());
-        let owned = server_settings::family_owned(EngineKind::Mysql);
+        remove.push(password_recovery::INIT_FILE.into());
+        let owned = server_settings::managed_mysql_family(EngineKind::Mysql);
         let files = self.config.wire.start_files(EngineKind::Mysql);
         Start { args, env, files, remove, foreign, owned, cut_relay_log: true, ..Start::default() }
     }
 
     async fn start_behind(&self, host: &dyn Host, start: Start, successor: &Position) -> Result<(), EngineError> {
-        host.ask(Ask::Start(Start { successor: Some(successor.to_string()), ..start }), READ_LOG).await.map(drop)
+        host.ask(Rpc::Start(Start { successor: Some(successor.to_string()), ..start }), LOG_SCAN_TIMEOUT).await.map(drop)
     }
 
     fn stop_mode(&self) -> StopMode {
@@ -221,17 +218,17 @@ impl Lifecycle for Mysql {
     }
 
     async fn recover(&self, _host: &dyn Host, deadline: Duration) -> Result<(), EngineError> {
-        self.apply_received(&Call::new("apply the relay log", deadline.min(BEGIN_TO_APPLY))).await
+        self.apply_received(&Call::new("apply the relay log", deadline.min(RECOVER_TIMEOUT))).await
     }
 
     fn disconnect(&self) {
-        for kept in [&self.control, &self.status, &self.unlogged, &self.probe, &self.marker, &self.lookups] {
-            kept.disconnect();
+        for connection in [&self.control, &self.status, &self.unlogged, &self.probe, &self.marker, &self.lookups] {
+            connection.disconnect();
         }
     }
 
     async fn prepare_stop(&self, deadline: Duration) -> Result<(), EngineError> {
-        // A demotion stops nothing, so there is nothing to prepare but a short redo log for whoever kills the server.
+        // A demotion does not stop the server. This only keeps the redo log short, in case the server is killed.
         let call = Call::new("flush the logs", deadline);
         Ok(self.control(&call).await?.run(&call, "FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS").await?)
     }
@@ -251,7 +248,7 @@ impl Health for Mysql {
         Ok(status)
     }
 
-    /// There is nothing to look for on this engine.
+    /// MySQL has no such checks.
     async fn review(&self, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
@@ -262,7 +259,7 @@ impl Health for Mysql {
         Ok(session.run(&call, "SELECT 1").await?)
     }
 
-    /// Without a handshake of TLS, which an idle agent would pay each second: the way is this machine's own.
+    /// Skips TLS on this loopback connection, because an idle agent would pay for a handshake every second.
     async fn knock(&self, deadline: Duration) -> Result<(), EngineError> {
         if !self.needs_tls.load(Ordering::Relaxed) {
             let call = Call::new("open a connection", deadline);
@@ -270,7 +267,7 @@ impl Health for Mysql {
                 Err(error) if !matches!(error.fault, Fault::Timeout | Fault::Unreachable | Fault::TooManyConnections) => {
                     self.needs_tls.store(true, Ordering::Relaxed);
                 }
-                ended => return ended.map(drop),
+                result => return result.map(drop),
             }
         }
         self.probe_connect(deadline).await
@@ -278,15 +275,15 @@ impl Health for Mysql {
 
     async fn probe_write(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("write a probe", deadline);
-        let written = match self.probe.lock(&call).await {
+        let result = match self.probe.lock(&call).await {
             Ok(mut session) => session.run(&call, accounts::PROBE).await,
             Err(failed) => Err(failed),
         };
-        let Err(failed) = written else { return Ok(()) };
+        let Err(failed) = result else { return Ok(()) };
         Err(lock::explain(failed.into(), accounts::PROBE, &self.status, "performance_schema.processlist").await)
     }
 
-    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {
+    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::ServerCounters, EngineError> {
         let call = Call::new("count", deadline);
         crate::mysql_family::counters::counts(&self.admin_port, "performance_schema.processlist", sizes, &call).await
     }
@@ -302,7 +299,7 @@ impl Health for Mysql {
 
 #[async_trait]
 impl Replication for Mysql {
-    async fn freeze(&self, _host: &dyn Host, reach: Option<&Position>, deadline: Duration) -> Result<Held, EngineError> {
+    async fn freeze(&self, _host: &dyn Host, reach: Option<&Position>, deadline: Duration) -> Result<FrozenState, EngineError> {
         self.stop_receiving(reach, &Call::new("freeze", deadline)).await
     }
 
@@ -318,7 +315,7 @@ impl Replication for Mysql {
     async fn promote(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
         self.become_writable(rule, &Call::new("promote", deadline)).await?;
         self.events.resume_later();
-        self.logins.make();
+        self.auth_cache.warm();
         Ok(())
     }
 
@@ -333,13 +330,13 @@ impl Replication for Mysql {
     async fn admit_clients(&self, open: bool, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("admit clients", deadline);
         let sql = match open {
-            true => format!("SET GLOBAL offline_mode = OFF; {}", xa::open_door(&self.config)),
+            true => format!("SET GLOBAL offline_mode = OFF; {}", xa::admit_sql(&self.config)),
             false => "SET GLOBAL offline_mode = ON".to_owned(),
         };
         self.control(&call).await?.run(&call, &sql).await?;
         if open {
-            self.greet_replicas(&call).await?;
-            self.logins.make();
+            self.repair_init_connect(&call).await?;
+            self.auth_cache.warm();
         }
         Ok(())
     }
@@ -357,7 +354,7 @@ impl Replication for Mysql {
     }
 
     async fn replay_blockers(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {
-        blockers::of_replay(EngineKind::Mysql, &self.status, deadline).await
+        blockers::replay_blockers(EngineKind::Mysql, &self.status, deadline).await
     }
 }
 
@@ -368,7 +365,7 @@ impl SyncReplication for Mysql {
     }
 
     async fn set_rule(&self, rule: &types::SyncRule, deadline: Duration) -> Result<(), EngineError> {
-        self.wait_for(rule, &Call::new("set the sync rule", deadline)).await
+        self.apply_rule(rule, &Call::new("set the sync rule", deadline)).await
     }
 
     async fn confirm_rule(&self, deadline: Duration) -> Result<Position, EngineError> {
@@ -376,26 +373,26 @@ impl SyncReplication for Mysql {
     }
 
     async fn exclude(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
-        self.lock_out(member, &Call::new("exclude a member", deadline)).await
+        self.lock_member(member, &Call::new("exclude a member", deadline)).await
     }
 
     async fn include(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
-        self.let_in(member, &Call::new("include a member", deadline)).await
+        self.unlock_member(member, &Call::new("include a member", deadline)).await
     }
 }
 
 #[async_trait]
 impl Reclone for Mysql {
     async fn reclone(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
-        self.take_copy(host, donor).await
+        self.clone_donor(host, donor).await
     }
 
     fn donation(&self, _stdout: &Path) -> Option<Job> {
-        // The donor's server serves copies itself (`CLONE INSTANCE FROM`).
+        // The donor's server serves clones itself (`CLONE INSTANCE FROM`).
         None
     }
 
-    /// The server itself serves copies.
+    /// A MySQL donor needs no preparation.
     async fn donates(&self, _begins: bool, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
@@ -404,7 +401,7 @@ impl Reclone for Mysql {
 #[async_trait]
 impl Backup for Mysql {
     fn partial_restore(&self) -> &dyn crate::PartialRestore {
-        &self.parts
+        &self.restorer
     }
 
     fn alone(&self) -> Option<&dyn crate::TemporaryOps> {
@@ -416,36 +413,36 @@ impl Backup for Mysql {
         None
     }
 
-    async fn keep_log(&self, stored: Option<&crate::Stored>, deadline: Duration) -> Result<(), EngineError> {
+    async fn keep_log(&self, archived: Option<&crate::ArchivedLog>, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("retain the binary logs for archiving", deadline);
-        // A connection of its own: the probe of the server's health must not wait behind this.
-        log_retention::keep(&mut self.admin_port.connect(&call).await?, &call, &self.config, &self.logs, stored).await
+        // Uses a separate connection, so that health probes never wait for this.
+        log_retention::retain(&mut self.admin_port.connect(&call).await?, &call, &self.config, &self.log_expiry, archived).await
     }
 }
 
 #[async_trait]
 impl Import for Mysql {
-    async fn adopt(&self, host: &dyn Host, members: &[MemberId], _old: &Heritage) -> Result<(), EngineError> {
+    async fn adopt(&self, host: &dyn Host, members: &[MemberId], _old: &SourceProfile) -> Result<(), EngineError> {
         self.adopt_data(host, members).await
     }
 
-    async fn give_back(&self, host: &dyn Host, _old: &Heritage) -> Result<(), EngineError> {
-        self.give_data_back(host).await
+    async fn give_back(&self, host: &dyn Host, _old: &SourceProfile) -> Result<(), EngineError> {
+        self.undo_adoption(host).await
     }
 
-    fn outside(&self, place: &crate::Place) -> Option<Box<dyn crate::ExternalServer>> {
-        Some(Box::new(external::Server::new(&self.config, place)))
+    fn outside(&self, source: &crate::SourceEndpoint) -> Option<Box<dyn crate::ExternalServer>> {
+        Some(Box::new(external::SourceServer::new(&self.config, source)))
     }
 
-    /// Migration goes by binlog.
-    fn logical(&self, _place: &crate::Place, _cluster_id: &str) -> Option<crate::postgres::Logical> {
+    /// Migration uses binlog replication.
+    fn logical(&self, _source: &crate::SourceEndpoint, _cluster_id: &str) -> Option<crate::postgres::LogicalMigration> {
         None
     }
 }
 
 impl Accounts for Mysql {
-    fn renew(&self, made: &Secret) -> Renewal {
-        accounts::DIALECT.renewal(&self.config, made, self.start())
+    fn renew(&self, generated: &Secret) -> PasswordReset {
+        accounts::DIALECT.password_reset(&self.config, generated, self.start())
     }
 
     fn passwords(&self) -> &dyn crate::Passwords {
@@ -463,8 +460,8 @@ impl Tls for Mysql {
         &self.config.wire
     }
 
-    async fn shown(&self, _host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError> {
-        crate::replication_tls::look(EngineKind::Mysql, self.config.port, deadline).await
+    async fn shown(&self, _host: &dyn Host, deadline: Duration) -> Result<ServerChain, EngineError> {
+        crate::replication_tls::read_chain(EngineKind::Mysql, self.config.port, deadline).await
     }
 
     async fn renew_certificate(
@@ -477,12 +474,12 @@ impl Tls for Mysql {
     }
 
     async fn replace_chain(&self, host: &dyn Host, chain: String, deadline: Duration) -> Result<(), EngineError> {
-        self.replace_chain_now(host, chain, &Call::new("replace the server's certificate chain", deadline)).await
+        self.install_chain(host, chain, &Call::new("replace the server's certificate chain", deadline)).await
     }
 
-    async fn demand_tls(&self, _host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError> {
+    async fn demand_tls(&self, _host: &dyn Host, required: bool, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("change member authentication", deadline);
-        Ok(tls::demand(&mut *self.unlogged.lock(&call).await?, &call, demand).await?)
+        Ok(tls::set_required(&mut *self.unlogged.lock(&call).await?, &call, required).await?)
     }
 }
 
@@ -492,29 +489,29 @@ impl BinlogReplication for Mysql {
         Some(self)
     }
 
-    async fn keep_places(&self, outside: usize, deadline: Duration) -> Result<(), EngineError> {
+    async fn keep_places(&self, disconnected: usize, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("reserve connection slots for replicas", deadline);
-        if outside > 0 {
-            self.greet_replicas(&call).await?;
+        if disconnected > 0 {
+            self.repair_init_connect(&call).await?;
         }
-        self.places.keep(&self.control, outside, &call).await
+        self.reserve.adjust(&self.control, disconnected, &call).await
     }
 
     async fn delay_commits(&self, delay: Duration, deadline: Duration) -> Result<(), EngineError> {
-        self.brake.set(&self.control, delay, &Call::new("delay commits", deadline)).await
+        self.throttle.set(&self.control, delay, &Call::new("delay commits", deadline)).await
     }
 
     async fn record_events(&self, deadline: Duration) -> Result<(), EngineError> {
         self.events.record(&self.status, deadline).await
     }
 
-    async fn hand_on(&self, runs_on: bool, deadline: Duration) -> Result<(), EngineError> {
+    async fn hand_on(&self, keeps_running: bool, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("hand the server over to another agent", deadline);
-        self.forget_certificate(runs_on, &call).await?;
-        if !runs_on {
+        self.clear_source_ca(keeps_running, &call).await?;
+        if !keeps_running {
             return Ok(());
         }
-        self.brake.set(&self.control, Duration::ZERO, &call).await?;
-        self.places.keep(&self.control, 0, &call).await
+        self.throttle.set(&self.control, Duration::ZERO, &call).await?;
+        self.reserve.adjust(&self.control, 0, &call).await
     }
 }

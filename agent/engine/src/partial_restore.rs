@@ -18,15 +18,14 @@ use crate::host::Host;
 pub const FIFO: &str = "part.fifo";
 /// The database that holds a copy until it has been compared.
 pub const STAGING: &str = "regent_restore";
-/// How many names a refusal suggests.
-const SUGGESTED: usize = 20;
+/// The maximum number of existing names that a "not found" error lists.
+const MAX_SUGGESTIONS: usize = 20;
 
-/// What is taken.
+/// The database or table to restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// Its database.
     pub database: String,
-    /// PostgreSQL: the table's schema. Empty elsewhere.
+    /// The table's schema on PostgreSQL. Empty on other engines.
     pub schema: String,
     /// `None`: the whole database.
     pub table: Option<String>,
@@ -42,7 +41,6 @@ pub enum Destination<'a> {
 
 /// The primary on this member.
 pub struct Primary<'a> {
-    /// How it is reached.
     pub config: &'a Config,
     /// A supervisor for the client program that loads the copy.
     pub loader: &'a dyn Host,
@@ -58,9 +56,7 @@ pub struct Script<'a>(pub &'a mut (dyn AsyncWrite + Send + Sync + Unpin));
 /// What a partial restore copied.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// Number of tables.
     pub tables: usize,
-    /// Number of rows.
     pub rows: u64,
     /// Objects that the part depends on, and that were restored with it.
     pub also_restored: Vec<String>,
@@ -78,7 +74,7 @@ pub trait PartialRestore: Send + Sync {
     /// On the primary: checks that the name is free. Changes nothing.
     ///
     /// # Errors
-    /// [`Fault::Refused`]: it is taken.
+    /// [`Fault::Refused`]: the name is in use.
     async fn check_free(&self, part: &Part, into: &str) -> Result<(), EngineError>;
 
     /// On the temporary server: makes it writable, and returns the size of the part in bytes.
@@ -130,13 +126,8 @@ impl Script<'_> {
     }
 }
 
-// === impl Part ===
-
 impl Part {
-    /// `shop`, `shop.orders`; PostgreSQL also `shop.sales.orders`, and `public` where no schema is said. Names may be SQL-quoted.
-    ///
-    /// # Errors
-    /// What is wrong with it, with an example.
+    /// Parses `shop`, `shop.orders` or, on PostgreSQL, `shop.sales.orders` (default schema: `public`). Names may be SQL-quoted.
     pub fn read(engine: EngineKind, text: &str) -> Result<Self, String> {
         let invalid = || format!("'{text}' is not a database or table name: use, for example, shop or shop.orders");
         let names = split_names(text).ok_or_else(invalid)?;
@@ -150,16 +141,16 @@ impl Part {
         Ok(Self { database: database.clone(), schema: schema.to_owned(), table: table.cloned() })
     }
 
-    /// Where it was: a database, or the schema of a table of PostgreSQL's.
+    /// The original database, or the original schema of a PostgreSQL table.
     #[must_use]
-    pub fn home(&self) -> &str {
+    pub fn namespace(&self) -> &str {
         if self.schema.is_empty() { &self.database } else { &self.schema }
     }
 
-    /// Where a copy goes if nothing else is said.
+    /// The database or schema that receives the copy by default.
     #[must_use]
-    pub fn beside(&self) -> String {
-        format!("{}_restored", self.home())
+    pub fn default_target(&self) -> String {
+        format!("{}_restored", self.namespace())
     }
 }
 
@@ -192,21 +183,24 @@ pub fn split_names(text: &str) -> Option<Vec<String>> {
     }
 }
 
-pub(crate) fn missing(doing: &'static str, part: &Part, there: &[String]) -> EngineError {
-    let (what, place) = match &part.table {
+pub(crate) fn not_found(action: &'static str, part: &Part, existing: &[String]) -> EngineError {
+    let (kind, prefix) = match &part.table {
         Some(_) => ("table", "; its database had"),
         None => ("database", "; there were"),
     };
-    let listed =
-        if there.is_empty() { String::new() } else { format!("{place}: {}", there[..there.len().min(SUGGESTED)].join(", ")) };
-    EngineError::new(doing, Fault::Refused, format!("there was no {what} {part} at that point in time{listed}"))
+    let listed = if existing.is_empty() {
+        String::new()
+    } else {
+        format!("{prefix}: {}", existing[..existing.len().min(MAX_SUGGESTIONS)].join(", "))
+    };
+    EngineError::new(action, Fault::Refused, format!("there was no {kind} {part} at that point in time{listed}"))
 }
 
-pub(crate) fn taken(doing: &'static str, what: &str) -> EngineError {
+pub(crate) fn already_exists(action: &'static str, object: &str) -> EngineError {
     EngineError::new(
-        doing,
+        action,
         Fault::Refused,
-        format!("{what} already exists: choose another name with --as, or rename the existing one first"),
+        format!("{object} already exists: choose another name with --as, or rename the existing one first"),
     )
 }
 
@@ -215,15 +209,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tables_are_named_as_people_of_each_engine_name_them() {
-        let read = |engine, text: &str| Part::read(engine, text).map(|part| (part.to_string(), part.beside()));
-        let both = |one: &str, other: &str| Ok((one.to_owned(), other.to_owned()));
-        assert_eq!(read(EngineKind::Mysql, "shop.orders"), both("shop.orders", "shop_restored"));
-        assert_eq!(read(EngineKind::Postgres, "shop.orders"), both("shop.public.orders", "public_restored"));
-        assert_eq!(read(EngineKind::Postgres, "shop"), both("shop", "shop_restored"));
+    fn qualified_names_follow_each_engines_convention() {
+        let read = |engine, text: &str| Part::read(engine, text).map(|part| (part.to_string(), part.default_target()));
+        let parsed = |name: &str, target: &str| Ok((name.to_owned(), target.to_owned()));
+        assert_eq!(read(EngineKind::Mysql, "shop.orders"), parsed("shop.orders", "shop_restored"));
+        assert_eq!(read(EngineKind::Postgres, "shop.orders"), parsed("shop.public.orders", "public_restored"));
+        assert_eq!(read(EngineKind::Postgres, "shop"), parsed("shop", "shop_restored"));
         assert_eq!(split_names(r#"Shop."a.""b".`c``d`"#).expect("names"), ["Shop", "a.\"b", "c`d"]);
-        for wrong in ["", "a.\"b", "`a`b", "a.b.c", ".orders", "--all.x"] {
-            assert!(read(EngineKind::Mariadb, wrong).is_err_and(|why| why.contains("shop.orders")), "{wrong}");
+        for invalid in ["", "a.\"b", "`a`b", "a.b.c", ".orders", "--all.x"] {
+            assert!(read(EngineKind::Mariadb, invalid).is_err_and(|error| error.contains("shop.orders")), "{invalid}");
         }
     }
 }

@@ -9,30 +9,27 @@ use regent_core::EngineKind;
 use crate::config::{Config, MYSQL_PASSWORD_MAX, Secret};
 use crate::error::EngineError;
 
-/// The accounts of a running server, as far as the configuration has their passwords. Every call may be repeated.
+/// Changes the passwords of Regent's accounts on a running server. Every call is idempotent.
 #[async_trait]
 pub trait Passwords: Send + Sync {
-    /// Of the agents' own account and of the members', as they are in use.
+    /// The admin and replication passwords currently in use.
     fn own(&self) -> [&Secret; 2];
 
-    /// Gives both kinds of accounts new passwords, on the serving primary; replicas hear of it by their streams. Connections live on.
+    /// Sets the admin and replication passwords on the primary. The change replicates, and open connections are unaffected.
     ///
     /// # Errors
-    /// The server did not take it, or it is not known whether it did.
+    /// The server rejected the change, or the outcome is unknown.
     async fn change(&self, to: [&str; 2], deadline: Duration) -> Result<(), EngineError>;
 
-    /// Whether the local server takes this password from its agent by now.
-    ///
-    /// # Errors
-    /// It does not answer.
+    /// Whether the local server accepts this admin password yet.
     async fn takes(&self, admin: &str, deadline: Duration) -> Result<bool, EngineError>;
 
-    /// Whether the old passwords stay good beside the new ones until [`Passwords::forget`].
+    /// Whether the old passwords remain valid alongside the new ones until [`Passwords::forget`].
     fn keeps_old(&self) -> bool {
         false
     }
 
-    /// From here on the new ones alone are good; on the serving primary.
+    /// Discards the old passwords. Runs on the primary.
     ///
     /// # Errors
     /// As [`Passwords::change`].
@@ -41,17 +38,17 @@ pub trait Passwords: Send + Sync {
     }
 }
 
-/// Whether the members' accounts can have this password.
+/// Validates a new replication password.
 ///
 /// # Errors
-/// In words: MySQL's replicas take no longer ones.
-pub fn check_member(engine: EngineKind, password: &str) -> Result<(), String> {
+/// It is longer than MySQL replicas accept.
+pub fn check_replication_password(engine: EngineKind, password: &str) -> Result<(), String> {
     if engine != EngineKind::Mysql || password.chars().count() <= MYSQL_PASSWORD_MAX {
         return Ok(());
     }
     Err(format!("the new replication password is longer than the {MYSQL_PASSWORD_MAX} characters that MySQL replicas accept"))
 }
 
-pub(crate) fn own(config: &Config) -> [&Secret; 2] {
+pub(crate) fn current(config: &Config) -> [&Secret; 2] {
     [&config.admin_password, &config.replication_password]
 }

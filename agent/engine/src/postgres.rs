@@ -22,43 +22,43 @@
 mod adopt;
 mod archiving;
 mod as_owner;
+mod binaries;
 mod cdc;
 mod check_account;
 mod clients;
 mod compare;
-mod contents;
+mod consistency;
 mod copy_slot;
 mod copy_watch;
 mod counters;
 mod dead_clients;
+mod diagnosis;
 mod directory;
 mod drain;
 mod examine;
 mod external;
 mod hba;
 mod initdb;
-mod inquiry;
 mod log_retention;
 mod logical;
 mod major_upgrade;
+mod managed;
+mod member_slots;
 mod online_backup;
-mod owned;
 pub(crate) mod partial_restore;
+mod password_recovery;
 mod passwords;
-mod pending;
 mod profiler;
-mod programs;
 mod promotion;
 mod proxy_lookups;
 mod receiver;
 mod reload;
-mod renew;
 mod review;
 mod rewind;
 pub(crate) mod session;
 mod settings;
+mod stalled_standby;
 mod status;
-mod streams;
 mod subscriptions;
 mod sync_rule;
 mod tablespaces;
@@ -73,102 +73,101 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-pub use archiving::Archiving;
+pub use archiving::ArchiveReport;
 use async_trait::async_trait;
-pub use cdc::Changes;
-pub use clients::Admission;
+pub use cdc::CdcHealth;
+pub use clients::ClientRulesStatus;
+use diagnosis::Diagnosis;
 pub(crate) use examine::examine;
 pub use initdb::InitdbArgs;
-use inquiry::Verdict;
-pub use logical::{Compared, Logical, Survey};
+pub use logical::{CompareProgress, LogicalMigration, Survey};
 pub use online_backup::OnlineBackup;
 use regent_core::position::WalPosition;
 use regent_core::{EngineKind, MemberId, Position};
 use regent_supervisor::protocol::{Job, Start, StopMode};
-use session::{Call, Lease, PersistentConnection, Target};
+use session::{Call, PersistentConnection, SessionGuard, Target};
 use tokio::time::Instant;
 
+pub use crate::compat::names::postgres::*;
 use crate::config::{Config, Secret};
 use crate::error::{EngineError, Fault};
-use crate::examine::Heritage;
+use crate::examine::SourceProfile;
 use crate::host::Host;
-use crate::password_recovery::Renewal;
+use crate::password_recovery::PasswordReset;
 use crate::profiler::Profiler;
-use crate::replication_tls::{Certificate, ReplicationTls, Shown};
+use crate::replication_tls::{Certificate, ReplicationTls, ServerChain};
 use crate::traits::*;
-use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream, Writer};
+use crate::types::{Attached, Demoted, Donor, FrozenState, Status, SyncRule, Upstream, Writer};
 /// The local PostgreSQL server.
 pub struct Postgres {
     pub(crate) config: Config,
-    /// For orders.
+    /// For commands that change the server's state.
     pub(crate) control: PersistentConnection,
-    /// For looks and probes: never behind an order.
+    /// For status queries and probes, so that they never wait for a command.
     status: PersistentConnection,
     /// For commits that wait for replicas.
     marker: PersistentConnection,
     /// For `regent proxy`.
     lookups: PersistentConnection,
-    shared: Arc<Mutex<Memory>>,
-    /// Held by whoever changes who may connect.
-    door: tokio::sync::Mutex<clients::ClientRulesState>,
+    state: Arc<Mutex<RunState>>,
+    /// Locked while client authentication is changed.
+    hba: tokio::sync::Mutex<clients::ClientRulesState>,
 }
 
-/// What is known of this run of the server; nothing that a decision rests on is lost with it.
+/// In-memory state about the server process. No decision depends on it surviving an agent restart.
 #[derive(Default)]
-struct Memory {
-    /// How often it was started.
+struct RunState {
+    /// How many times this agent has started the server.
     starts: u64,
-    /// The host and port that we follow.
+    /// The host and port that this server replicates from.
     upstream: Option<(String, u16)>,
-    /// When the stream was last seen, or was first missed.
-    streamed: Option<Instant>,
-    /// Since when every look has seen it stream.
-    steady: Option<Instant>,
-    /// Since when every look has found its replay paused.
-    paused: Option<Instant>,
-    inquired: Option<Instant>,
-    verdict: Option<Verdict>,
-    /// Why the last order to follow was refused.
+    /// When the receiver was last seen streaming, or first seen not streaming.
+    last_streamed: Option<Instant>,
+    /// Since when every status poll has found the receiver streaming.
+    streaming_since: Option<Instant>,
+    /// Since when every status poll has found WAL replay paused.
+    paused_since: Option<Instant>,
+    diagnosed_at: Option<Instant>,
+    diagnosis: Option<Diagnosis>,
+    /// Why the last `follow` was refused.
     diverged: Option<String>,
-    /// What commits are to wait for, whatever came of the last attempt to put it in force.
-    wanted: Option<String>,
+    /// The desired `synchronous_standby_names`, whether or not applying it succeeded.
+    desired_rule: Option<String>,
     /// [`crate::tcp_table::retries`] at the last check for dead clients.
     tcp_retries: Option<u64>,
-    /// The rule that all walsenders have.
-    in_force: Option<String>,
-    /// The rule that a commit was seen to wait for.
-    proven: Option<String>,
-    /// The newest timeline that was seen, with its history: unreadable once the server is stopped.
-    newest: Option<(u32, wal::Ancestors)>,
-    /// The timeline that the next promotion must make, where it is not simply the next one.
-    next: Option<u32>,
-    /// Settings that this server must have at least, to start as a standby.
-    least: BTreeMap<String, u64>,
-    /// Databases and roles whose commits wait for nobody, as it was told last.
-    unwaited: String,
-    /// Free on the data volume, bytes; where it is known.
-    room: Option<u64>,
-    /// Major version of the server's programs; 0 until it was asked for.
+    /// The sync rule that all walsenders have loaded.
+    active_rule: Option<String>,
+    /// The sync rule that a commit was observed to wait for.
+    proven_rule: Option<String>,
+    /// Cached with its history, which cannot be read once the server is stopped.
+    latest_timeline: Option<(u32, wal::Ancestors)>,
+    /// The timeline that the next promotion must create, if it skips timeline IDs.
+    next_timeline: Option<u32>,
+    /// The minimum parameter values that this server needs to start as a standby.
+    min_settings: BTreeMap<String, u64>,
+    /// The databases and roles that override `synchronous_commit` to be asynchronous, as last logged.
+    async_overrides: String,
+    /// Free bytes on the data volume, if known.
+    free_space: Option<u64>,
+    /// The major version of the server binaries, or 0 until it is detected.
     major: u32,
-    /// Whether the server has just ended because it could not read the user's settings.
-    misread: bool,
-    pending: pending::Pending,
-    /// The server lets the agent in without a password, until a promotion has written those of the configuration: beside its own, the one
-    /// that was made for the application.
-    renews: Option<Secret>,
-    archive: archiving::Memory,
-    /// By the last status.
+    /// The server has just exited because the user's configuration file is invalid.
+    has_config_error: bool,
+    stall: stalled_standby::StallState,
+    /// The generated application password, while a password reset is pending. The server trusts the agent without a password
+    /// until a promotion has written the configured ones.
+    pending_reset: Option<Secret>,
+    archive: archiving::ArchiveState,
+    /// As of the last status query.
     archive_is_off: bool,
-    changes: cdc::Memory,
+    cdc: cdc::CdcState,
 }
-
-// === impl Postgres ===
 
 impl Postgres {
     /// For the local server; connects on first use.
     ///
     /// # Errors
-    /// [`Fault::Refused`] when `server_settings` names something that is Regent's own.
+    /// [`Fault::Refused`]: `server_settings` names a parameter that Regent manages.
     pub fn new(config: Config) -> Result<Self, EngineError> {
         config.check(EngineKind::Postgres)?;
         let target = Target::new("127.0.0.1", config.port, "regent", &config.admin_password)
@@ -178,50 +177,48 @@ impl Postgres {
         let lookups = PersistentConnection::new(target.clone().with("statement_timeout", "2000"));
         let (control, status) =
             (PersistentConnection::new(target.clone()), PersistentConnection::new(target.with("statement_timeout", "5000")));
-        Ok(Self { config, control, status, marker, lookups, shared: Arc::default(), door: tokio::sync::Mutex::default() })
+        Ok(Self { config, control, status, marker, lookups, state: Arc::default(), hba: tokio::sync::Mutex::default() })
     }
 
-    fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.shared.lock().expect("nothing panics while it holds the memory")
+    fn state(&self) -> MutexGuard<'_, RunState> {
+        self.state.lock().expect("nothing panics while it holds the memory")
     }
 
     fn major(&self) -> u32 {
-        self.memory().major
+        self.state().major
     }
 
-    /// An agent that finds its server running has not looked at the programs: the server itself tells.
-    fn note_major(&self, session: &mut Lease<'_>) {
-        let mut memory = self.memory();
-        if memory.major == 0 {
-            memory.major = session.major().unwrap_or(0);
+    /// Takes the major version from a session. An agent that finds its server already running has not checked the binaries.
+    fn detect_major(&self, session: &mut SessionGuard<'_>) {
+        let mut state = self.state();
+        if state.major == 0 {
+            state.major = session.major().unwrap_or(0);
         }
     }
 }
 
-// === impl Memory ===
-
-impl Memory {
-    fn remember(&mut self, position: &WalPosition) {
-        if self.newest.as_ref().is_none_or(|(timeline, _)| *timeline != position.timeline) {
-            self.newest = Some((position.timeline, position.ancestors.clone()));
+impl RunState {
+    fn cache_timeline(&mut self, position: &WalPosition) {
+        if self.latest_timeline.as_ref().is_none_or(|(timeline, _)| *timeline != position.timeline) {
+            self.latest_timeline = Some((position.timeline, position.ancestors.clone()));
         }
     }
 
     fn ancestors_of(&self, timeline: u32) -> Option<wal::Ancestors> {
-        self.newest.as_ref().filter(|(known, _)| *known == timeline).map(|(_, ancestors)| ancestors.clone())
+        self.latest_timeline.as_ref().filter(|(known, _)| *known == timeline).map(|(_, ancestors)| ancestors.clone())
     }
 
-    fn forget_rule(&mut self) {
-        self.in_force = None;
-        self.proven = None;
+    fn reset_rule(&mut self) {
+        self.active_rule = None;
+        self.proven_rule = None;
     }
 
-    fn forget_stream(&mut self) {
-        self.streamed = Some(Instant::now());
-        self.steady = None;
-        self.paused = None;
-        self.inquired = None;
-        self.verdict = None;
+    fn reset_stream(&mut self) {
+        self.last_streamed = Some(Instant::now());
+        self.streaming_since = None;
+        self.paused_since = None;
+        self.diagnosed_at = None;
+        self.diagnosis = None;
         self.diverged = None;
     }
 }
@@ -255,8 +252,8 @@ impl DatabaseEngine for Postgres {
 #[async_trait]
 impl Lifecycle for Postgres {
     async fn prepare_start(&self, host: &dyn Host) -> Result<(), EngineError> {
-        self.look_at_programs(host, false).await?;
-        self.look_who_served(host).await;
+        self.check_version(host, false).await?;
+        self.detect_former_primary(host).await;
         Ok(())
     }
 
@@ -264,29 +261,29 @@ impl Lifecycle for Postgres {
     fn note_acknowledge(&self, _acknowledge: regent_core::settings::Acknowledge) {}
 
     fn start(&self) -> Start {
-        let mut memory = self.memory();
-        memory.forget_rule();
-        memory.forget_stream();
-        memory.upstream = None;
-        memory.archive = archiving::Memory::default();
-        memory.pending = pending::Pending::default();
-        memory.renews = None;
-        memory.starts += 1;
-        memory.changes.begin();
-        let mut start = settings::standby(&self.config, memory.major);
-        settings::raise(&mut start, &memory.least);
-        if std::mem::take(&mut memory.misread) {
+        let mut state = self.state();
+        state.reset_rule();
+        state.reset_stream();
+        state.upstream = None;
+        state.archive = archiving::ArchiveState::default();
+        state.stall = stalled_standby::StallState::default();
+        state.pending_reset = None;
+        state.starts += 1;
+        state.cdc.on_start();
+        let mut start = settings::standby(&self.config, state.major);
+        settings::raise(&mut start, &state.min_settings);
+        if std::mem::take(&mut state.has_config_error) {
             tracing::error!("the server cannot read its configuration file: starting without it");
-            settings::leave_out_users(&mut start);
+            settings::skip_user_config(&mut start);
         }
-        drop(memory);
-        self.write_changes(&mut start);
+        drop(state);
+        self.add_cdc_args(&mut start);
         start
     }
 
-    /// A former primary is rewound later instead.
+    /// Ignores the successor's position: a former primary is rewound later instead.
     async fn start_behind(&self, host: &dyn Host, start: Start, _successor: &Position) -> Result<(), EngineError> {
-        host.ask(regent_supervisor::protocol::Ask::Start(start), crate::READ_LOG).await.map(drop)
+        host.ask(regent_supervisor::protocol::Rpc::Start(start), crate::LOG_SCAN_TIMEOUT).await.map(drop)
     }
 
     fn stop_mode(&self) -> StopMode {
@@ -303,7 +300,7 @@ impl Lifecycle for Postgres {
 
     async fn recover(&self, host: &dyn Host, deadline: Duration) -> Result<(), EngineError> {
         self.detach_now(host, Call::new("detach", deadline)).await?;
-        self.greet_clients(host).await;
+        self.init_client_rules(host).await;
         Ok(())
     }
 
@@ -319,7 +316,7 @@ impl Lifecycle for Postgres {
 impl Health for Postgres {
     async fn status(&self, deadline: Duration) -> Result<Status, EngineError> {
         let call = Call::new("read the server's state", deadline);
-        session::despite_replay(|| self.status_now(call)).await
+        session::retry_on_conflict(|| self.status_now(call)).await
     }
 
     async fn review(&self, deadline: Duration) -> Result<(), EngineError> {
@@ -331,16 +328,16 @@ impl Health for Postgres {
         target.connect(Call::new("open a connection", deadline)).await?.run("SELECT 1").await
     }
 
-    /// A login hashes its password 4096 times, which is a quarter of all that an idle agent does.
+    /// Skips authentication. A login hashes the password 4096 times, which is a quarter of an idle agent's work.
     async fn knock(&self, deadline: Duration) -> Result<(), EngineError> {
-        self.status.target().clone().by_tcp().knock(Call::new("open a connection", deadline)).await
+        self.status.target().clone().by_tcp().probe(Call::new("open a connection", deadline)).await
     }
 
     async fn probe_write(&self, deadline: Duration) -> Result<(), EngineError> {
         self.probe_write_now(Call::new("write a probe", deadline)).await
     }
 
-    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {
+    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::ServerCounters, EngineError> {
         self.counts_now(sizes, Call::new("count", deadline)).await
     }
 
@@ -349,14 +346,14 @@ impl Health for Postgres {
     }
 
     fn contents(&self) -> Option<Box<dyn crate::Contents>> {
-        Some(Box::new(contents::Reader::new(self.control.target().clone())))
+        Some(Box::new(consistency::Reader::new(self.control.target().clone())))
     }
 }
 
 #[async_trait]
 impl Replication for Postgres {
-    async fn freeze(&self, host: &dyn Host, reach: Option<&Position>, deadline: Duration) -> Result<Held, EngineError> {
-        self.freeze_now(host, reach, Call::new("freeze", deadline)).await
+    async fn freeze(&self, host: &dyn Host, wait_for: Option<&Position>, deadline: Duration) -> Result<FrozenState, EngineError> {
+        self.freeze_now(host, wait_for, Call::new("freeze", deadline)).await
     }
 
     async fn follow(&self, upstream: &Upstream, deadline: Duration) -> Result<(), EngineError> {
@@ -369,7 +366,7 @@ impl Replication for Postgres {
 
     /// Only the shutdown fences: sessions cannot be made read-only. Call [`crate::traits::Lifecycle::prepare_stop`] before.
     async fn demote(&self, deadline: Duration) -> Result<Demoted, EngineError> {
-        self.dismiss_readers(deadline).await;
+        self.disconnect_consumers(deadline).await;
         // The history of this timeline is needed once the server is stopped, and cannot be read then.
         self.status_now(Call::new("demote", deadline)).await?;
         if let Err(error) = self.drain_clients().await {
@@ -378,8 +375,8 @@ impl Replication for Postgres {
         Ok(Demoted::StopIt)
     }
 
-    /// Always refused: a session that is just being authenticated, or runs, cannot be made read-only. Stop the server fast,
-    /// then immediately, then kill it; none of these acknowledges a commit that waits.
+    /// Always refused, because running or authenticating sessions cannot be made read-only. Use a fast shutdown, then an
+    /// immediate one, then a kill. None of these acknowledges a waiting commit.
     async fn soft_fence(&self, _deadline: Duration) -> Result<(), EngineError> {
         Err(EngineError::new(
             "fence",
@@ -439,7 +436,7 @@ impl Reclone for Postgres {
         None
     }
 
-    /// The server itself serves copies.
+    /// Nothing to do: the server itself streams base backups.
     async fn donates(&self, _begins: bool, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
@@ -459,33 +456,33 @@ impl Backup for Postgres {
         Some(self)
     }
 
-    async fn keep_log(&self, stored: Option<&crate::Stored>, deadline: Duration) -> Result<(), EngineError> {
-        self.keep_log_now(stored, Call::new("retain the WAL for archiving", deadline)).await
+    async fn keep_log(&self, archived: Option<&crate::ArchivedLog>, deadline: Duration) -> Result<(), EngineError> {
+        self.retain_wal(archived, Call::new("retain the WAL for archiving", deadline)).await
     }
 }
 
 #[async_trait]
 impl Import for Postgres {
-    async fn adopt(&self, host: &dyn Host, members: &[MemberId], old: &Heritage) -> Result<(), EngineError> {
+    async fn adopt(&self, host: &dyn Host, members: &[MemberId], old: &SourceProfile) -> Result<(), EngineError> {
         self.adopt_data(host, members, old).await
     }
 
-    async fn give_back(&self, host: &dyn Host, old: &Heritage) -> Result<(), EngineError> {
-        self.give_data_back(host, old).await
+    async fn give_back(&self, host: &dyn Host, old: &SourceProfile) -> Result<(), EngineError> {
+        self.undo_adoption(host, old).await
     }
 
-    fn outside(&self, place: &crate::Place) -> Option<Box<dyn crate::ExternalServer>> {
-        Some(Box::new(external::Server::new(&self.config, place)))
+    fn outside(&self, endpoint: &crate::SourceEndpoint) -> Option<Box<dyn crate::ExternalServer>> {
+        Some(Box::new(external::Server::new(&self.config, endpoint)))
     }
 
-    fn logical(&self, place: &crate::Place, cluster_id: &str) -> Option<Logical> {
-        Some(Logical::new(&self.config, self.control.target(), place, cluster_id))
+    fn logical(&self, endpoint: &crate::SourceEndpoint, cluster_id: &str) -> Option<LogicalMigration> {
+        Some(LogicalMigration::new(&self.config, self.control.target(), endpoint, cluster_id))
     }
 }
 
 impl Accounts for Postgres {
-    fn renew(&self, made: &Secret) -> Renewal {
-        self.without_password(made, self.start())
+    fn renew(&self, generated: &Secret) -> PasswordReset {
+        self.without_password(generated, self.start())
     }
 
     fn passwords(&self) -> &dyn crate::Passwords {
@@ -503,9 +500,9 @@ impl Tls for Postgres {
         &self.config.wire
     }
 
-    async fn shown(&self, host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError> {
+    async fn shown(&self, host: &dyn Host, deadline: Duration) -> Result<ServerChain, EngineError> {
         self.offer_tls(host, Call::new("offer TLS", deadline)).await?;
-        crate::replication_tls::look(EngineKind::Postgres, self.config.port, deadline).await
+        crate::replication_tls::read_chain(EngineKind::Postgres, self.config.port, deadline).await
     }
 
     async fn renew_certificate(&self, host: &dyn Host, new: Certificate, deadline: Duration) -> Result<(), EngineError> {
@@ -517,26 +514,26 @@ impl Tls for Postgres {
         Ok(())
     }
 
-    async fn demand_tls(&self, host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError> {
-        self.demand_tls_now(host, demand, Call::new("change member authentication", deadline)).await
+    async fn demand_tls(&self, host: &dyn Host, required: bool, deadline: Duration) -> Result<(), EngineError> {
+        self.require_tls(host, required, Call::new("change member authentication", deadline)).await
     }
 }
 
 #[async_trait]
 impl WalRecovery for Postgres {
-    fn heed(&self, last_words: &str) {
-        if settings::misread(last_words) {
-            self.memory().misread = true;
+    fn heed(&self, log_tail: &str) {
+        if settings::is_config_error(log_tail) {
+            self.state().has_config_error = true;
         }
-        self.memory().changes.heed(last_words);
-        for (name, least) in settings::too_low(last_words) {
-            tracing::warn!(name, least, "a standby needs at least its primary's value: the lower setting is not applied");
-            self.memory().least.insert(name, least);
+        self.state().cdc.on_exit(log_tail);
+        for (name, minimum) in settings::too_low(log_tail) {
+            tracing::warn!(name, minimum, "a standby needs at least its primary's value: the lower setting is not applied");
+            self.state().min_settings.insert(name, minimum);
         }
     }
 
     async fn assist(&self, host: &dyn Host, source: Option<(&str, u16)>) -> Result<bool, EngineError> {
-        self.assist_now(host, source).await
+        self.unblock_standby(host, source).await
     }
 
     async fn end_recovery(&self, host: &dyn Host) -> Result<(), EngineError> {
@@ -548,37 +545,37 @@ impl WalRecovery for Postgres {
     }
 
     async fn pass_timelines(&self, host: &dyn Host, next: u32, deadline: Duration) -> Result<(), EngineError> {
-        self.pass_timelines_now(host, next, Call::new("choose the next timeline", deadline)).await
+        self.skip_timelines(host, next, Call::new("choose the next timeline", deadline)).await
     }
 }
 
 #[async_trait]
 impl WalRetention for Postgres {
-    async fn tend_archive(&self, host: &dyn Host, deadline: Duration) -> Result<Archiving, EngineError> {
-        self.tend_archive_now(host, Call::new("maintain the WAL archive", deadline)).await
+    async fn tend_archive(&self, host: &dyn Host, deadline: Duration) -> Result<ArchiveReport, EngineError> {
+        self.maintain_archive(host, Call::new("maintain the WAL archive", deadline)).await
     }
 
-    fn want_changes(&self, wanted: bool) {
-        self.memory().changes.want(wanted);
+    fn want_changes(&self, enabled: bool) {
+        self.state().cdc.set_enabled(enabled);
     }
 
-    async fn changes(&self, deadline: Duration) -> Result<Option<Changes>, EngineError> {
-        self.changes_now(Call::new("check the CDC consumers", deadline)).await.map(Some)
+    async fn changes(&self, deadline: Duration) -> Result<Option<CdcHealth>, EngineError> {
+        self.check_cdc(Call::new("check the CDC consumers", deadline)).await.map(Some)
     }
 
     fn note_room(&self, free_bytes: u64) {
-        self.memory().room = Some(free_bytes);
+        self.state().free_space = Some(free_bytes);
     }
 
     fn note_replicas_room(&self, free_bytes: Option<u64>) {
-        self.memory().changes.note_replicas_room(free_bytes);
+        self.state().cdc.set_replica_space(free_bytes);
     }
 }
 
 #[async_trait]
 impl ClientControl for Postgres {
-    async fn tend_clients(&self, host: &dyn Host, deadline: Duration) -> Result<Admission, EngineError> {
-        self.tend_clients_now(host, Call::new("load the client rules", deadline)).await
+    async fn tend_clients(&self, host: &dyn Host, deadline: Duration) -> Result<ClientRulesStatus, EngineError> {
+        self.sync_client_rules(host, Call::new("load the client rules", deadline)).await
     }
 
     async fn end_dead_clients(&self, deadline: Duration) -> Result<(), EngineError> {

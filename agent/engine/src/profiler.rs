@@ -46,7 +46,6 @@ pub struct Sample {
 pub struct Session {
     /// The process or connection ID.
     pub id: u64,
-    /// The account.
     pub user: String,
     /// The current database.
     pub database: String,
@@ -56,7 +55,7 @@ pub struct Session {
     pub elapsed_ms: u64,
     /// The class of `state`.
     pub wait: Wait,
-    /// The wait event or thread state, in the server's words.
+    /// The wait event or thread state, as the server names it.
     pub state: String,
 }
 
@@ -96,14 +95,11 @@ pub struct UnusedIndexes {
     pub incomplete: Option<String>,
 }
 
-/// An index.
 #[derive(Debug, Serialize)]
 pub struct Index {
-    /// Its database.
     pub database: String,
     /// Its table, on PostgreSQL with the schema.
     pub table: String,
-    /// Its name.
     pub name: String,
     /// Its size according to the optimizer's statistics.
     pub bytes: Option<u64>,

@@ -1,8 +1,8 @@
 //! TLS identity and trust between the members' database servers.
 //!
 //! ```text
-//!   agent ── certify ──► [ Wire ] ── start_files ──► data directory: own certificate and key, anchors of the others
-//!   other agents ── learn ──►┘  └── trust, anchors ──► receivers, copies, the agent's own sessions
+//!   agent ── set_certificate ──► [ ReplicationTls ] ── start_files ──► data directory: certificate, key, peers' anchors
+//!   other agents ── set_peer ──────►┘  └── trust, anchors ──► replication, clones, the agent's own sessions
 //! ```
 //!
 //! Each server presents a certificate from its member's own CA ([`Authority`]) or from the user. MySQL generates its own CA and
@@ -10,12 +10,12 @@
 //! address only, whatever names it contains.
 
 mod authority;
-mod bridge;
-mod carrier;
 mod database_ca;
+mod forwarder;
 mod greeting;
 mod scram_guard;
-mod shown;
+mod server_chain;
+mod tunnel;
 mod verifier;
 
 use std::collections::BTreeMap;
@@ -25,41 +25,42 @@ use std::time::Duration;
 use std::{fmt, io};
 
 pub use authority::Authority;
-pub(crate) use bridge::Tunnel;
-use carrier::{Carrier, Destination};
 pub use database_ca::DatabaseCa;
+use forwarder::{Destination, Forwarder};
 pub(crate) use greeting::POSTGRES_REQUEST;
-use regent_core::server_settings::plain_name;
+use regent_core::server_settings::canonical_name;
 use regent_core::{EngineKind, MemberId, ServerTls};
-use regent_supervisor::protocol::{Ask, FileContent};
+use regent_supervisor::protocol::{FileContent, Rpc};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-pub use shown::Shown;
+pub use server_chain::ServerChain;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
+pub(crate) use tunnel::Tunnel;
 use verifier::TrustPolicy;
 
+pub use crate::compat::names::replication_tls::*;
 use crate::config::{Config, Secret};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 
-/// Said where a server must be verified, and cannot be.
+/// The error message when a server must be verified and cannot be.
 pub(crate) const UNVERIFIED: &str = "this server cannot be verified yet, and no password is sent to an unverified server";
 
-/// A file is written within this; another small request may be before it.
-const WRITE: Duration = Duration::from_secs(2);
-const WRITE_AGAIN: Duration = Duration::from_millis(20);
+/// Includes the wait for another small supervisor request.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+const WRITE_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// A certificate with its chain, and its key; PEM.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// The server's own first.
+    /// The server certificate comes first.
     pub chain: String,
-    /// Its private key; leaves the member never.
+    /// The private key. It never leaves the member.
     pub key: Secret,
 }
 
-/// What one member's server shows, and what is known of the others.
+/// The local server's certificate, and the TLS identities of the other members' servers.
 #[derive(Default)]
 pub struct ReplicationTls {
     inner: Mutex<Inner>,
@@ -68,113 +69,107 @@ pub struct ReplicationTls {
 #[derive(Default)]
 struct Inner {
     own: Option<Certificate>,
-    /// `None`: its agent answered and tells nothing (an older one).
+    /// `None`: the peer's agent replied, but is too old to publish a TLS identity.
     peers: BTreeMap<MemberId, Option<ServerTls>>,
-    /// By what all servers of another site are known, to whom the agent goes itself.
+    /// The TLS identity of all servers at another site, for the agent's own sessions.
     site: Option<ServerTls>,
-    /// The anchors that are in the files of the server that runs.
+    /// The trust anchors that are already in the running server's files.
     written: BTreeMap<MemberId, String>,
-    /// Whom the server receives from, and what the receiver was told of it.
-    followed: Option<Followed>,
-    /// Whether members are let in by TLS only; `None`: not said yet.
-    demands: Option<bool>,
-    /// Whose server is reached by its number, for no name server answers.
-    by_number: Option<MemberId>,
-    /// The way of a receiver that cannot verify its primary by itself.
-    carrier: Option<Carrier>,
-    /// Where that runs.
-    traffic: Option<Handle>,
+    source: Option<Source>,
+    /// Whether member accounts require TLS. `None` until it is set.
+    requires_tls: Option<bool>,
+    /// The member whose server is reached by IP address because DNS is down.
+    by_ip: Option<MemberId>,
+    /// The tunnel for a receiver that cannot verify its primary by itself.
+    forwarder: Option<Forwarder>,
+    /// The runtime of the forwarder.
+    runtime: Option<Handle>,
 }
 
-/// Whom the server receives from, and what the receiver was told of it.
+/// The replication source, and how the receiver was configured to connect to it.
 #[derive(Clone, Copy, Debug)]
-struct Followed {
+struct Source {
     member: MemberId,
     trust: Trust,
-    /// By the number of its address.
-    by_number: bool,
+    by_ip: bool,
 }
 
-/// How another member's server is reached.
+/// How to connect to and verify another member's server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Trust {
-    /// By TLS.
     pub(crate) tls: bool,
-    /// It must prove with its certificate whose it is.
+    /// The server must present a certificate that its trust anchors verify.
     pub(crate) verified: bool,
-    /// The certificate also names the address.
-    pub(crate) named: bool,
-    /// It would, did a name server answer.
-    pub(crate) unnumbered: bool,
-    /// The agents know it, and no receiver can verify it.
+    /// The certificate is also valid for the address in use.
+    pub(crate) matches_host: bool,
+    /// DNS is down, and the certificate has the host name but not the IP address.
+    pub(crate) lacks_ip: bool,
+    /// The agents have pinned the certificate, because a receiver cannot verify it.
     pub(crate) pinned: bool,
-    /// It must prove that it knows the password's verifier (PostgreSQL).
-    pub(crate) binds: bool,
+    /// The server must prove by SCRAM channel binding that it knows the password's verifier (PostgreSQL).
+    pub(crate) channel_binding: bool,
 }
 
-// === impl ReplicationTls ===
-
 impl ReplicationTls {
-    /// The certificate that the server shows from its next start on, where people have given it none.
-    pub fn certify(&self, certificate: Certificate) {
+    /// Sets the certificate that the server presents from its next start, unless the user has configured one.
+    pub fn set_certificate(&self, certificate: Certificate) {
         self.inner().own = Some(certificate);
     }
 
-    /// See [`ReplicationTls::certify`].
     #[must_use]
     pub fn certificate(&self) -> Option<Certificate> {
         self.inner().own.clone()
     }
 
-    /// By what the server of `member` is known; `None`: its agent is older and tells nothing.
-    pub fn learn(&self, member: MemberId, told: Option<ServerTls>) {
+    /// Records the TLS identity of the server of `member`. `None`: its agent is too old to publish one.
+    pub fn set_peer(&self, member: MemberId, identity: Option<ServerTls>) {
         let mut inner = self.inner();
-        match told {
+        match identity {
             Some(tls) if !tls.known => {}
-            told => {
-                inner.peers.insert(member, told);
+            identity => {
+                inner.peers.insert(member, identity);
             }
         }
     }
 
-    /// By what any server of another site is known to the agent's own sessions. What the own server receives by is [`ReplicationTls::learn`]ed apart:
-    /// it has one file for the one that it receives from.
-    pub fn learn_site(&self, told: ServerTls) {
-        self.inner().site = Some(told);
+    /// Records the TLS identity of another site's servers, for the agent's own sessions. The replication source is set separately
+    /// with [`ReplicationTls::set_peer`], because the local server has one anchor file for it.
+    pub fn set_site(&self, identity: ServerTls) {
+        self.inner().site = Some(identity);
     }
 
-    /// Whether anything was heard of that server yet.
+    /// Whether [`ReplicationTls::set_peer`] has recorded anything for the member.
     #[must_use]
     pub fn knows(&self, member: MemberId) -> bool {
         self.inner().peers.contains_key(&member)
     }
 
-    /// Whether its agent tells how its server is verified, and so verifies others.
+    /// Whether the member's agent publishes a TLS identity, which means that it also verifies others.
     #[must_use]
     pub fn is_verifying(&self, member: MemberId) -> bool {
         self.inner().peers.get(&member).is_some_and(Option::is_some)
     }
 
-    /// The server receives from this member, by what is known of it now.
-    pub fn follows(&self, member: MemberId) {
+    /// Records that the server now replicates from `member`, with the current trust settings.
+    pub fn set_source(&self, member: MemberId) {
         let trust = self.trust(member);
         let mut inner = self.inner();
-        inner.followed = Some(Followed { member, trust, by_number: inner.by_number == Some(member) });
+        inner.source = Some(Source { member, trust, by_ip: inner.by_ip == Some(member) });
     }
 
-    /// Whether more, or less, is known by now of whom it receives from, or a name server answers again.
+    /// Whether the receiver must be reconfigured, because the trust in its source has changed or DNS is back.
     #[must_use]
     pub fn is_outdated(&self) -> bool {
-        let Some(followed) = self.inner().followed else { return false };
-        let by_number = self.inner().by_number == Some(followed.member);
-        self.trust(followed.member) != followed.trust || followed.by_number && !by_number
+        let Some(source) = self.inner().source else { return false };
+        let by_ip = self.inner().by_ip == Some(source.member);
+        self.trust(source.member) != source.trust || source.by_ip && !by_ip
     }
 
-    /// Writes what the files of the running server lack of what is known.
+    /// Writes new and changed trust anchors to the running server's files.
     ///
     /// # Errors
-    /// It is not there: whoever needs it must not go on.
-    pub async fn settle(&self, host: &dyn Host) -> Result<(), EngineError> {
+    /// The anchors were not written. A caller that needs them must not continue.
+    pub async fn write_anchors(&self, host: &dyn Host) -> Result<(), EngineError> {
         let missing: Vec<(MemberId, String)> = {
             let inner = self.inner();
             let known = inner.anchors().filter(|(member, anchors)| inner.written.get(member) != Some(*anchors));
@@ -198,10 +193,10 @@ impl ReplicationTls {
         files
     }
 
-    /// Gives the running server's files another certificate; it reads them when it is told to.
+    /// Writes a new certificate to the running server's files. The server uses it after a reload.
     pub(crate) async fn renew(&self, host: &dyn Host, kind: EngineKind, certificate: Certificate) -> Result<(), EngineError> {
         write(host, own_files(kind, &certificate)).await?;
-        self.certify(certificate);
+        self.set_certificate(certificate);
         Ok(())
     }
 
@@ -209,88 +204,92 @@ impl ReplicationTls {
         let inner = self.inner();
         let Some(Some(tls)) = inner.peers.get(&member) else { return Trust::default() };
         let verified = tls.speaks && !tls.anchors.is_empty();
-        let named = verified && tls.named;
-        let unnumbered = named && !tls.numbered && inner.by_number == Some(member);
+        let matches_host = verified && tls.named;
+        let lacks_ip = matches_host && !tls.numbered && inner.by_ip == Some(member);
         let pinned = tls.speaks && !tls.pin.is_empty();
-        Trust { tls: tls.speaks, verified, named: named && !unnumbered, unnumbered, pinned, binds: tls.speaks && tls.binds }
+        Trust {
+            tls: tls.speaks,
+            verified,
+            matches_host: matches_host && !lacks_ip,
+            lacks_ip,
+            pinned,
+            channel_binding: tls.speaks && tls.binds,
+        }
     }
 
-    /// No name server answers, so this member's server is reached by its number; `None`: by its name, as ever.
-    pub fn go_by_number(&self, member: Option<MemberId>) {
-        self.inner().by_number = member;
+    /// Connects to this member's server by IP address, because DNS is down. `None` returns to host names.
+    pub fn set_ip_fallback(&self, member: Option<MemberId>) {
+        self.inner().by_ip = member;
     }
 
-    /// Whose server is.
+    /// The member whose server is reached by IP address.
     #[must_use]
-    pub fn goes_by_number(&self) -> Option<MemberId> {
-        self.inner().by_number
+    pub fn ip_fallback(&self) -> Option<MemberId> {
+        self.inner().by_ip
     }
 
-    /// The port on this machine by which a receiver reaches a server that it cannot verify by itself: the agent does in its place. `None`:
-    /// the receiver can, or nobody.
-    ///
-    /// # Errors
-    /// There is no port, or nothing to verify by.
-    pub(crate) fn carry(
+    /// Returns a local port that forwards to a server which the agent verifies on the receiver's behalf. `None` if the receiver
+    /// can verify the server itself, or if the agent cannot either.
+    pub(crate) fn forward(
         self: &Arc<Self>,
         kind: EngineKind,
         member: MemberId,
         (host, port): (&str, u16),
     ) -> io::Result<Option<u16>> {
-        if !self.trust(member).is_carried() {
-            self.inner().carrier = None;
+        if !self.trust(member).needs_tunnel() {
+            self.inner().forwarder = None;
             return Ok(None);
         }
         let to = Destination { kind, member, host: host.to_owned(), port };
         let mut inner = self.inner();
-        if let Some(carrier) = inner.carrier.as_ref().filter(|carrier| carrier.goes(&to)) {
-            return Ok(Some(carrier.port()));
+        if let Some(forwarder) = inner.forwarder.as_ref().filter(|forwarder| forwarder.forwards_to(&to)) {
+            return Ok(Some(forwarder.port()));
         }
-        let traffic = inner.traffic.clone().unwrap_or_else(Handle::current);
-        let carrier = Carrier::open(self, to, &traffic)?;
-        let port = carrier.port();
-        inner.carrier = Some(carrier);
+        let runtime = inner.runtime.clone().unwrap_or_else(Handle::current);
+        let forwarder = Forwarder::open(self, to, &runtime)?;
+        let port = forwarder.port();
+        inner.forwarder = Some(forwarder);
         Ok(Some(port))
     }
 
-    /// What is carried for receivers runs here, and not beside the agent's decisions.
-    pub fn carry_on(&self, traffic: Handle) {
-        self.inner().traffic = Some(traffic);
+    /// Runs forwarded replication traffic on `runtime`, apart from the agent's event loop.
+    pub fn set_runtime(&self, runtime: Handle) {
+        self.inner().runtime = Some(runtime);
     }
 
-    /// Whom the server receives from.
+    /// The member that the server replicates from.
     pub(crate) fn source(&self) -> Option<MemberId> {
-        self.inner().followed.map(|followed| followed.member)
+        self.inner().source.map(|source| source.member)
     }
 
-    /// The certificates by which that server is verified, PEM; `None` where it cannot be.
+    /// The trust anchors of the member's server, PEM. `None` if it has none.
     pub(crate) fn anchors(&self, member: MemberId) -> Option<String> {
         let inner = self.inner();
         inner.anchors().find(|(known, _)| *known == member).map(|(_, anchors)| anchors.clone())
     }
 
-    /// The way of the agent's own sessions to that server; `None` where it cannot be verified.
-    pub(crate) fn way(&self, kind: EngineKind, member: MemberId, host: &str, port: u16) -> Option<Tunnel> {
-        Some(Tunnel::new(kind, (host, port), self.believes(member)?, self.certificate()?))
+    /// A tunnel for the agent's own sessions to the member's server. `None` if the server cannot be verified.
+    pub(crate) fn tunnel(&self, kind: EngineKind, member: MemberId, host: &str, port: u16) -> Option<Tunnel> {
+        Some(Tunnel::new(kind, (host, port), self.trust_policy(member)?, self.certificate()?))
     }
 
-    fn believes(&self, member: MemberId) -> Option<TrustPolicy> {
+    fn trust_policy(&self, member: MemberId) -> Option<TrustPolicy> {
         let inner = self.inner();
-        let site = inner.site.as_ref().filter(|_| member.is_outside());
+        let site = inner.site.as_ref().filter(|_| member.is_source());
         let tls = site.or_else(|| inner.peers.get(&member)?.as_ref())?;
         if tls.anchors.is_empty() {
-            return CertificateDer::from_pem_slice(tls.pin.as_bytes()).ok().map(TrustPolicy::One);
+            return CertificateDer::from_pem_slice(tls.pin.as_bytes()).ok().map(TrustPolicy::Pinned);
         }
         let anchors: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(tls.anchors.as_bytes()).collect();
         anchors.ok().map(TrustPolicy::Anchors)
     }
 
-    pub(crate) fn demands(&self) -> Option<bool> {
-        self.inner().demands
+    pub(crate) fn requires_tls(&self) -> Option<bool> {
+        self.inner().requires_tls
     }
 
-    pub(crate) fn set_demands(&self, demands: bool) {
-        self.inner().demands = Some(demands);
+    pub(crate) fn require_tls(&self, required: bool) {
+        self.inner().requires_tls = Some(required);
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
@@ -304,26 +303,22 @@ impl fmt::Debug for ReplicationTls {
     }
 }
 
-// === impl Trust ===
-
 impl Trust {
-    /// Whether the agent verifies it in a receiver's place.
-    pub(crate) fn is_carried(self) -> bool {
-        self.unnumbered || self.pinned
+    /// Whether the agent must verify the server on the receiver's behalf.
+    pub(crate) fn needs_tunnel(self) -> bool {
+        self.lacks_ip || self.pinned
     }
 }
-
-// === impl Inner ===
 
 impl Inner {
     fn anchors(&self) -> impl Iterator<Item = (MemberId, &String)> {
-        let told = self.peers.iter().filter_map(|(member, tls)| Some((*member, &tls.as_ref()?.anchors)));
-        told.filter(|(_, anchors)| !anchors.is_empty())
+        let all = self.peers.iter().filter_map(|(member, tls)| Some((*member, &tls.as_ref()?.anchors)));
+        all.filter(|(_, anchors)| !anchors.is_empty())
     }
 }
 
-/// Certificate and key, in the data directory. PostgreSQL's copies leave out whatever is called so, and MariaDB's take only what is
-/// theirs: a key stays where it was made.
+/// Certificate and key in the data directory. A key is never cloned: PostgreSQL skips files with this prefix, and MariaDB copies
+/// only its own files.
 pub(crate) const POSTGRES_FILES: [&str; 2] = ["pgsql_tmp.regent.pem", "pgsql_tmp.regent.key"];
 const MARIADB_FILES: [&str; 2] = ["regent-server.pem", "regent-server.key"];
 
@@ -345,43 +340,44 @@ fn anchors_name(member: MemberId) -> String {
     format!("regent-{member}.pem")
 }
 
-/// The file with the anchors of a member's server, as the own server sees it.
+/// The file with the trust anchors of a member's server, as the local server sees it.
 pub(crate) fn anchors_path(data_dir: &Path, member: MemberId) -> PathBuf {
     data_dir.join(anchors_name(member))
 }
 
-/// For MariaDB: the certificate that it shows, where people have given it none.
+/// The arguments that give MariaDB its certificate, unless the user has configured one.
 pub(crate) fn mariadb_arguments(config: &Config) -> Vec<String> {
-    // Servers take a beginning of a name, and some prefixes.
-    let theirs = |name: &str| {
-        let name = plain_name(name);
+    // The server accepts abbreviated option names and some prefixes.
+    let is_tls_option = |name: &str| {
+        let name = canonical_name(name);
         let name = name.trim_start_matches("loose_");
-        ["ssl_ca", "ssl_capath", "ssl_cert", "ssl_key"].iter().any(|own| name.len() > 4 && own.starts_with(name))
+        ["ssl_ca", "ssl_capath", "ssl_cert", "ssl_key"].iter().any(|full| name.len() > 4 && full.starts_with(name))
     };
-    if config.wire.certificate().is_none() || config.server_settings.iter().any(|(name, _)| theirs(name)) {
+    if config.wire.certificate().is_none() || config.server_settings.iter().any(|(name, _)| is_tls_option(name)) {
         return Vec::new();
     }
     let [chain, key] = MARIADB_FILES.map(|name| config.data_dir.join(name));
     vec![format!("--ssl-cert={}", chain.display()), format!("--ssl-key={}", key.display())]
 }
 
-/// Looks what a server on this machine shows to its clients.
-pub(crate) async fn look(kind: EngineKind, port: u16, deadline: Duration) -> Result<Shown, EngineError> {
-    const DOING: &str = "inspect the server's certificate";
-    match tokio::time::timeout(deadline, Shown::by(kind, port)).await {
-        Err(_) => Err(EngineError::new(DOING, Fault::Timeout, "no answer in time")),
-        Ok(Err(error)) => Err(EngineError::new(DOING, Fault::Unreachable, error.to_string())),
-        Ok(Ok(shown)) => Ok(shown),
+/// Reads the certificate chain that the local server presents to clients.
+pub(crate) async fn read_chain(kind: EngineKind, port: u16, deadline: Duration) -> Result<ServerChain, EngineError> {
+    const ACTION: &str = "inspect the server's certificate";
+    match tokio::time::timeout(deadline, ServerChain::fetch(kind, port)).await {
+        Err(_) => Err(EngineError::new(ACTION, Fault::Timeout, "no answer in time")),
+        Ok(Err(error)) => Err(EngineError::new(ACTION, Fault::Unreachable, error.to_string())),
+        Ok(Ok(chain)) => Ok(chain),
     }
 }
 
-/// Beside a running server. The supervisor does one such thing at a time: the disk's probe may be under way.
+/// Writes files while the server runs. Retries, because the supervisor handles one such request at a time and may be probing the
+/// disk.
 pub(crate) async fn write(host: &dyn Host, files: Vec<FileContent>) -> Result<(), EngineError> {
-    let until = Instant::now() + WRITE;
+    let until = Instant::now() + WRITE_TIMEOUT;
     loop {
-        match host.ask(Ask::Write { files: files.clone() }, WRITE).await {
+        match host.ask(Rpc::Write { files: files.clone() }, WRITE_TIMEOUT).await {
             Ok(_) => return Ok(()),
-            Err(error) if error.fault == Fault::Tool && Instant::now() < until => sleep(WRITE_AGAIN).await,
+            Err(error) if error.fault == Fault::Tool && Instant::now() < until => sleep(WRITE_RETRY_DELAY).await,
             Err(error) => return Err(EngineError { doing: "write a certificate", fault: Fault::Refused, ..error }),
         }
     }
@@ -392,58 +388,61 @@ mod tests {
     use super::*;
     use crate::config::tests::config;
 
-    fn told(anchors: &str) -> Option<ServerTls> {
+    fn identity(anchors: &str) -> Option<ServerTls> {
         Some(ServerTls { known: true, speaks: true, anchors: anchors.to_owned(), ..ServerTls::default() })
     }
 
     #[test]
-    fn a_stream_is_outdated_when_its_primary_becomes_known_and_not_when_its_certificate_is_renewed() {
-        let wire = ReplicationTls::default();
-        wire.learn(MemberId(1), None);
-        wire.follows(MemberId(1));
-        assert!(!wire.is_outdated());
-        wire.learn(MemberId(1), Some(ServerTls::default()));
-        assert!(!wire.is_outdated(), "its server was not asked yet");
-        wire.learn(MemberId(1), told("a"));
-        assert!(wire.is_outdated());
-        wire.follows(MemberId(1));
-        wire.learn(MemberId(1), told("b"));
-        assert!(!wire.is_outdated(), "the receiver reads the file when it connects again");
-        wire.learn(MemberId(1), None);
-        assert!(wire.is_outdated(), "its agent went back to an older version");
+    fn receiver_is_outdated_when_trust_changes_but_not_on_certificate_renewal() {
+        let registry = ReplicationTls::default();
+        registry.set_peer(MemberId(1), None);
+        registry.set_source(MemberId(1));
+        assert!(!registry.is_outdated());
+        registry.set_peer(MemberId(1), Some(ServerTls::default()));
+        assert!(!registry.is_outdated(), "its server was not asked yet");
+        registry.set_peer(MemberId(1), identity("a"));
+        assert!(registry.is_outdated());
+        registry.set_source(MemberId(1));
+        registry.set_peer(MemberId(1), identity("b"));
+        assert!(!registry.is_outdated(), "the receiver reads the file when it connects again");
+        registry.set_peer(MemberId(1), None);
+        assert!(registry.is_outdated(), "its agent went back to an older version");
     }
 
     #[test]
-    fn a_certificate_without_the_number_is_in_the_way_only_while_no_name_server_answers() {
-        let wire = ReplicationTls::default();
-        let tls = |numbered| Some(ServerTls { named: true, numbered, ..told("a").expect("told") });
-        for (numbered, by_number, carried) in
+    fn certificate_without_ip_address_needs_a_tunnel_only_while_dns_is_down() {
+        let registry = ReplicationTls::default();
+        let tls = |has_ip| Some(ServerTls { named: true, numbered: has_ip, ..identity("a").expect("told") });
+        for (has_ip, by_ip, tunneled) in
             [(false, None, false), (false, Some(1), true), (true, Some(1), false), (false, Some(2), false)]
         {
-            wire.learn(MemberId(1), tls(numbered));
-            wire.go_by_number(by_number.map(MemberId));
-            let trust = wire.trust(MemberId(1));
-            assert_eq!((trust.unnumbered, trust.named), (carried, !carried), "{numbered} {by_number:?}");
+            registry.set_peer(MemberId(1), tls(has_ip));
+            registry.set_ip_fallback(by_ip.map(MemberId));
+            let trust = registry.trust(MemberId(1));
+            assert_eq!((trust.lacks_ip, trust.matches_host), (tunneled, !tunneled), "{has_ip} {by_ip:?}");
         }
-        // Also where the certificate has the number: an address may be another pod's tomorrow.
-        wire.learn(MemberId(1), tls(true));
-        wire.go_by_number(Some(MemberId(1)));
-        wire.follows(MemberId(1));
-        assert!(!wire.is_outdated());
-        wire.go_by_number(None);
-        assert!(wire.is_outdated(), "the receiver can go by itself again");
+        // Return to the host name even if the certificate has the IP address, which may later belong to another pod.
+        registry.set_peer(MemberId(1), tls(true));
+        registry.set_ip_fallback(Some(MemberId(1)));
+        registry.set_source(MemberId(1));
+        assert!(!registry.is_outdated());
+        registry.set_ip_fallback(None);
+        assert!(registry.is_outdated(), "the receiver can go by itself again");
     }
 
     #[test]
-    fn peoples_own_certificate_stays_in_force() {
-        let given = |settings: &[(&str, &str)]| {
+    fn user_certificate_takes_precedence() {
+        let arguments = |settings: &[(&str, &str)]| {
             let config = config(settings);
-            config.wire.certify(Certificate { chain: "c".to_owned(), key: Secret::new("k") });
+            config.wire.set_certificate(Certificate { chain: "c".to_owned(), key: Secret::new("k") });
             mariadb_arguments(&config)
         };
-        assert_eq!(given(&[("ssl_cipher", "x")]), ["--ssl-cert=/data/regent-server.pem", "--ssl-key=/data/regent-server.key"]);
+        assert_eq!(
+            arguments(&[("ssl_cipher", "x")]),
+            ["--ssl-cert=/data/regent-server.pem", "--ssl-key=/data/regent-server.key"]
+        );
         for name in ["ssl_cert", "ssl-key", "loose-ssl-ca", "ssl_ce"] {
-            assert_eq!(given(&[(name, "x")]), Vec::<String>::new(), "{name}");
+            assert_eq!(arguments(&[(name, "x")]), Vec::<String>::new(), "{name}");
         }
         assert_eq!(mariadb_arguments(&config(&[])), Vec::<String>::new(), "a private server has none");
     }

@@ -1,8 +1,8 @@
 //! A password that may be changed while it is in use.
 //!
 //! ```text
-//!   its file:   new     what the accounts are to have
-//!               old     what they may have still
+//!   password file:   new     the password that the accounts should have
+//!                    old     the password that they may still have
 //! ```
 //!
 //! All clones change together. A login that is refused with one line tries the others, so members, accounts and replicas may
@@ -20,38 +20,36 @@ use ring::digest::{SHA256, digest};
 pub struct Secret(Arc<SecretState>);
 
 struct SecretState {
-    first: Link,
-    /// The number of the one that a server took last.
-    used: AtomicUsize,
-    /// The number of the one that the local server's receiver was given.
-    given: AtomicUsize,
+    first: Node,
+    /// The index of the password that a server accepted last.
+    current: AtomicUsize,
+    /// The index of the password that the local receiver was configured with.
+    on_receiver: AtomicUsize,
     file: Option<PathBuf>,
 }
 
-/// One that is known, and whatever was learnt after it: what was revealed once stays where it is.
-struct Link {
+/// A node in the append-only list of known passwords, which keeps revealed references valid.
+struct Node {
     text: String,
-    next: OnceLock<Box<Link>>,
+    next: OnceLock<Box<Node>>,
 }
 
-/// A name for these passwords that tells nobody anything who does not know them. For members, over their own connections.
+/// A digest with which members compare passwords without revealing them. Sent only over connections between members.
 #[must_use]
 pub fn proof(nonce: u64, passwords: [&str; 2]) -> String {
     let text = format!("{nonce}\n{}\n{}", passwords[0], passwords[1]);
     hex::encode(digest(&SHA256, text.as_bytes()))
 }
 
-/// The passwords in a file of Regent's own, one a line, the newest first.
-fn lines(file: &Path) -> Vec<String> {
+/// Reads a Regent password file, which has one password per line, newest first.
+fn read_passwords(file: &Path) -> Vec<String> {
     #[allow(clippy::disallowed_methods, reason = "the administrator controls this file")]
     let text = std::fs::read_to_string(file).unwrap_or_default();
     text.lines().map(|line| line.trim_end().to_owned()).filter(|line| !line.is_empty()).collect()
 }
 
-// === impl Secret ===
-
 impl Secret {
-    /// Wraps a password that stays.
+    /// Wraps a constant password.
     #[must_use]
     pub fn new(password: impl Into<String>) -> Self {
         Self::with(password.into(), None)
@@ -64,25 +62,25 @@ impl Secret {
     }
 
     fn with(text: String, file: Option<PathBuf>) -> Self {
-        let first = Link { text, next: OnceLock::new() };
-        Self(Arc::new(SecretState { first, used: AtomicUsize::new(0), given: AtomicUsize::new(0), file }))
+        let first = Node { text, next: OnceLock::new() };
+        Self(Arc::new(SecretState { first, current: AtomicUsize::new(0), on_receiver: AtomicUsize::new(0), file }))
     }
 
-    /// The password itself, as a server took it last; for the wire only.
+    /// The plaintext that a server accepted last. Use it only to send it to a server.
     #[must_use]
     pub fn reveal(&self) -> &str {
-        let used = self.0.used.load(Ordering::Acquire);
-        self.links().nth(used).map_or(&self.0.first.text, |link| &link.text)
+        let current = self.0.current.load(Ordering::Acquire);
+        self.nodes().nth(current).map_or(&self.0.first.text, |node| &node.text)
     }
 
-    /// What the accounts are to have, by the file as it is now; `None` where it cannot be read. Blocks.
+    /// Reads from the file the password that the accounts should have. `None` if it is unreadable. Blocks.
     #[must_use]
     pub fn wanted(&self) -> Option<String> {
-        lines(self.0.file.as_ref()?).into_iter().next()
+        read_passwords(self.0.file.as_ref()?).into_iter().next()
     }
 
-    /// What `open` gives by the password that was good last; while it is changed, by another one. The first refusal is the answer where
-    /// none is taken.
+    /// Calls `open` with the current password and, if that is refused, with the others. Returns the first refusal if none is
+    /// accepted.
     pub(crate) async fn try_all<T, E, F>(&self, open: impl Fn(String) -> F, is_refusal: impl Fn(&E) -> bool) -> Result<T, E>
     where
         F: Future<Output = Result<T, E>>,
@@ -100,55 +98,55 @@ impl Secret {
         Err(refused)
     }
 
-    /// Whatever else a server may take: all lines of the file, and what was known before. Blocks.
+    /// The other passwords that a server may accept: all lines of the file, and all earlier passwords. Blocks.
     pub(crate) fn others(&self) -> Vec<String> {
-        for line in self.0.file.iter().flat_map(|file| lines(file)) {
-            self.number(&line);
+        for line in self.0.file.iter().flat_map(|file| read_passwords(file)) {
+            self.intern(&line);
         }
-        let used = self.reveal();
-        self.links().map(|link| link.text.clone()).filter(|text| text != used).collect()
+        let current = self.reveal();
+        self.nodes().map(|node| node.text.clone()).filter(|text| text != current).collect()
     }
 
-    /// A server has taken this one.
+    /// Makes `text` the current password, because a server has accepted it.
     pub fn prefer(&self, text: &str) {
-        self.0.used.store(self.number(text), Ordering::Release);
+        self.0.current.store(self.intern(text), Ordering::Release);
     }
 
-    /// Whether the local receiver has the one in use.
+    /// Whether the local receiver has the current password.
     #[must_use]
-    pub fn is_given(&self) -> bool {
-        self.0.given.load(Ordering::Acquire) == self.0.used.load(Ordering::Acquire)
+    pub fn is_on_receiver(&self) -> bool {
+        self.0.on_receiver.load(Ordering::Acquire) == self.0.current.load(Ordering::Acquire)
     }
 
-    /// What the local receiver has is not known: it gets the one in use at the next order to follow.
-    pub fn give_again(&self) {
-        self.0.given.store(usize::MAX, Ordering::Release);
+    /// Marks the local receiver's password as unknown, so that the next order to follow sets the current one.
+    pub fn mark_receiver_stale(&self) {
+        self.0.on_receiver.store(usize::MAX, Ordering::Release);
     }
 
-    /// All that are known, the one in use first. Blocks for as long as it takes to read a small file.
+    /// All known passwords, the current one first. Blocks to read a small file.
     #[must_use]
     pub fn known(&self) -> Vec<String> {
         let others = self.others();
         std::iter::once(self.reveal().to_owned()).chain(others).collect()
     }
 
-    /// The local receiver was given the one in use.
-    pub(crate) fn give(&self) {
-        self.0.given.store(self.0.used.load(Ordering::Acquire), Ordering::Release);
+    /// Records that the local receiver has the current password.
+    pub(crate) fn mark_on_receiver(&self) {
+        self.0.on_receiver.store(self.0.current.load(Ordering::Acquire), Ordering::Release);
     }
 
-    fn links(&self) -> impl Iterator<Item = &Link> {
-        std::iter::successors(Some(&self.0.first), |link| link.next.get().map(|next| &**next))
+    fn nodes(&self) -> impl Iterator<Item = &Node> {
+        std::iter::successors(Some(&self.0.first), |node| node.next.get().map(|next| &**next))
     }
 
-    /// The number of a password, which is known from here on.
-    fn number(&self, text: &str) -> usize {
-        let (mut link, mut number) = (&self.0.first, 0);
-        while link.text != text {
-            link = link.next.get_or_init(|| Box::new(Link { text: text.to_owned(), next: OnceLock::new() }));
-            number += 1;
+    /// Returns the index of a password, appending it if it is new.
+    fn intern(&self, text: &str) -> usize {
+        let (mut node, mut index) = (&self.0.first, 0);
+        while node.text != text {
+            node = node.next.get_or_init(|| Box::new(Node { text: text.to_owned(), next: OnceLock::new() }));
+            index += 1;
         }
-        number
+        index
     }
 }
 
@@ -171,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_clones_change_together_and_know_every_line() {
+    fn clones_share_the_current_password_and_read_all_lines() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), "old\n").expect("written");
         let secret = Secret::in_file("old", file.path());
@@ -182,13 +180,13 @@ mod tests {
         assert_eq!((clone.others(), clone.wanted().as_deref()), (vec!["new".to_owned()], Some("new")));
         secret.prefer("new");
         assert_eq!((clone.reveal(), revealed, clone.others()), ("new", "old", vec!["old".to_owned()]));
-        assert!(!clone.is_given());
-        clone.give();
-        assert!(secret.is_given());
+        assert!(!clone.is_on_receiver());
+        clone.mark_on_receiver();
+        assert!(secret.is_on_receiver());
     }
 
     #[test]
-    fn a_proof_fits_these_passwords_and_this_question_alone() {
+    fn proof_depends_on_nonce_and_passwords() {
         let first = proof(7, ["a", "b"]);
         assert_eq!(first, proof(7, ["a", "b"]));
         assert!(first != proof(8, ["a", "b"]) && first != proof(7, ["b", "a"]) && first != proof(7, ["a", "c"]));

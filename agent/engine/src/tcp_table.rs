@@ -6,9 +6,9 @@ use std::net::{IpAddr, SocketAddr};
 use regent_sys::fs;
 
 /// Retransmissions without an acknowledgement. They back off from 200 ms, so the eighth is the first after 30 s without a network.
-const RETRANSMISSIONS: u32 = 8;
+const MAX_RETRANSMISSIONS: u32 = 8;
 /// Window probes without an answer. A slow reader's kernel answers them. They back off in the same way.
-const PROBES: u32 = 8;
+const MAX_PROBES: u32 = 8;
 /// How the field `tr:tm->when` begins while the peer's window is closed.
 const WINDOW_PROBE_TIMER: &str = "04:";
 
@@ -36,9 +36,9 @@ fn dead_peer(line: &str, port: u16) -> Option<SocketAddr> {
     let fields: Vec<&str> = line.split_ascii_whitespace().collect();
     let [_, local, peer, _, _, timer, retransmissions, _, probes, ..] = fields[..] else { return None };
     let is_dead = if timer.starts_with(WINDOW_PROBE_TIMER) {
-        probes.parse::<u32>().ok()? >= PROBES
+        probes.parse::<u32>().ok()? >= MAX_PROBES
     } else {
-        u32::from_str_radix(retransmissions, 16).ok()? >= RETRANSMISSIONS
+        u32::from_str_radix(retransmissions, 16).ok()? >= MAX_RETRANSMISSIONS
     };
     if is_dead && address(local)?.port() == port { address(peer) } else { None }
 }

@@ -1,8 +1,8 @@
 //! A temporary server that only this process can reach. It prepares a base backup, or replays archived WAL or binlog.
 //!
 //! ```text
-//!   base      copy ─► start ─► detach ─► read_all ─► stop ─► (stored) ─► start ─► try_out ─► stop
-//!   restore   [ base, log ] ─► start with `replay` ─► begin ─► replayed, again and again ─► finish ─► stop
+//!   base backup   copy ─► start ─► detach ─► read_all ─► stop ─► (upload) ─► start ─► try_out ─► stop
+//!   restore       [ base backup, log ] ─► start with `replay` ─► begin ─► poll `replayed` ─► finish ─► stop
 //! ```
 //!
 //! The log is already cut at the recovery target, so a replay applies all of it. The caller checks success by position, because a
@@ -14,6 +14,7 @@ use async_trait::async_trait;
 use regent_core::Position;
 use regent_supervisor::protocol::Start;
 
+pub use crate::compat::names::temporary::*;
 use crate::error::EngineError;
 use crate::host::Host;
 use crate::types::Donor;
@@ -21,14 +22,12 @@ use crate::types::Donor;
 /// PostgreSQL: the directory inside a copy into which [`TemporaryOps::copy`] writes its tablespaces.
 pub const COPIED_TABLESPACES: &str = "regent_tablespaces.new";
 
-/// How far a replay is.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Replayed {
-    /// What the server holds by now.
+pub struct ReplayProgress {
     pub position: Position,
-    /// The server finds nothing more in the log, and applies nothing. For a moment it may look so between two files.
+    /// The server is idle at the end of the WAL or binlog. May briefly be true between two files.
     pub is_over: bool,
-    /// A number that grows with what it reads and writes, within one long statement, too. 0 where the position does so.
+    /// An activity counter that grows with reads and writes, even within one long statement. 0 if the position already does.
     pub work: u64,
 }
 
@@ -43,33 +42,24 @@ pub struct Handover {
     pub invalid_in_base: Option<Vec<u32>>,
 }
 
-/// What is asked of a private server, beside what [`crate::traits`] has.
+/// Operations on a temporary server, in addition to [`crate::traits`].
 #[async_trait]
 pub trait TemporaryOps: Send + Sync {
-    /// As [`crate::traits::Reclone::reclone`], and nothing on the donor waits for the copy afterwards: it will never follow.
-    ///
-    /// # Errors
-    /// As there.
+    /// Like [`crate::traits::Reclone::reclone`], but the donor retains nothing for the copy, which will never replicate.
     async fn copy(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError>;
 
-    /// Forgets whom the donor followed, without a trace in the history.
-    ///
-    /// # Errors
-    /// The server did not take it.
+    /// Removes the donor's replication settings without logging a transaction.
     async fn detach(&self, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
 
-    /// Reads every table to its end, so that what the disk spoilt is found: how many. Writes nothing.
+    /// Scans every table to detect corruption, and returns the number of tables. Writes nothing.
     ///
     /// # Errors
-    /// A table cannot be read: it is named.
+    /// The error names the unreadable table.
     async fn read_all(&self, deadline: Duration) -> Result<u64, EngineError>;
 
-    /// Becomes a primary, makes a table, writes, reads what it wrote, and drops it. The copy has left its history then.
-    ///
-    /// # Errors
-    /// Any of it failed.
+    /// Smoke test: promotes the server, then creates, writes, reads and drops a table. The copy has diverged afterwards.
     async fn try_out(&self, deadline: Duration) -> Result<(), EngineError>;
 
     /// Makes a streamed backup in the data directory ready for its first start.
@@ -80,50 +70,38 @@ pub trait TemporaryOps: Send + Sync {
         Ok(())
     }
 
-    /// Brings files of restored data to where the settings of this server want them; `only_look`: tells whether that can be done.
+    /// Moves restored files to the directories that this server is configured with. A dry run only checks that it can.
     ///
     /// # Errors
-    /// A directory is missing, holds another server's files, or has no room.
-    async fn place(&self, _host: &dyn Host, _only_look: bool) -> Result<(), EngineError> {
+    /// A directory is missing, holds another server's files, or lacks free space.
+    async fn place(&self, _host: &dyn Host, _dry_run: bool) -> Result<(), EngineError> {
         Ok(())
     }
 
-    /// Has `start` replay the log that lies beside the data, which holds `all`.
-    fn replay(&self, start: Start, all: &Position) -> Start;
+    /// Extends `start` to replay the WAL or binlog next to the data, which ends at `end`.
+    fn replay(&self, start: Start, end: &Position) -> Start;
 
-    /// Begins the replay on a server that was started so, where the start does not do it; may return when all is applied.
-    ///
-    /// # Errors
-    /// The server does not take the log.
+    /// Starts the replay, if starting the server has not already done so. May block until everything is applied.
     async fn begin(&self, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
 
-    /// How far it is.
+    /// Reads the progress of the replay.
     ///
     /// # Errors
-    /// [`crate::Fault::Refused`]: the server must be started again, with what it has said that it needs. Any other: it cannot go on.
-    async fn replayed(&self, host: &dyn Host, deadline: Duration) -> Result<Replayed, EngineError>;
+    /// [`crate::Fault::Refused`]: restart the server with what it has reported that it needs. Any other error is fatal.
+    async fn replayed(&self, host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError>;
 
-    /// Ends the replay of a log that held `all`, and what is left of an older life: whom the server followed, what it kept for whom, what
-    /// its archive had. What it writes from now on cannot be taken for anything that was ever archived.
-    ///
-    /// # Errors
-    /// Something is left.
-    async fn finish(&self, host: &dyn Host, all: &Position, deadline: Duration) -> Result<(), EngineError>;
+    /// Ends the replay of the log up to `end`, and clears the previous incarnation's replication source, log retention and
+    /// archive status. Later writes cannot be confused with anything archived before.
+    async fn finish(&self, host: &dyn Host, end: &Position, deadline: Duration) -> Result<(), EngineError>;
 
     /// PostgreSQL: OIDs of the databases that an unfinished `DROP DATABASE` has made invalid.
-    ///
-    /// # Errors
-    /// The server does not answer.
     async fn invalid_databases(&self, _deadline: Duration) -> Result<Vec<u32>, EngineError> {
         Ok(Vec::new())
     }
 
-    /// The last step of a restore. Returns what the operator must know about the data: what acts by itself, holds locks, or is empty.
-    ///
-    /// # Errors
-    /// The server does not answer.
+    /// The last step of a restore. Returns warnings for the operator about objects that run automatically, hold locks or are empty.
     async fn hand_over(&self, _handover: &Handover, _deadline: Duration) -> Result<Vec<String>, EngineError> {
         Err(EngineError::unsupported("finish the restore"))
     }

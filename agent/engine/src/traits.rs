@@ -1,6 +1,7 @@
 //! The interface to a database server, with one trait for each consumer.
 //!
-//! No method has a default, so an engine cannot lack one unnoticed. A capability that only some engines have is an `Option`.
+//! Most methods have no default, so that an engine cannot lack one unnoticed. A capability that only some engines have is an
+//! `Option`.
 
 mod data;
 mod health;
@@ -26,21 +27,15 @@ pub use security::{Accounts, Tls};
 pub trait DatabaseEngine:
     Lifecycle + Health + Replication + SyncReplication + Reclone + Backup + Import + Accounts + Tls + ProxyLookups
 {
-    /// MySQL, MariaDB or PostgreSQL.
     fn kind(&self) -> EngineKind;
 
-    /// `None` if the engine has no [`WalRecovery`].
     fn wal_recovery(&self) -> Option<&dyn WalRecovery>;
 
-    /// `None` if the engine has no [`WalRetention`].
     fn wal_retention(&self) -> Option<&dyn WalRetention>;
 
-    /// `None` if the engine has no [`ClientControl`].
     fn client_control(&self) -> Option<&dyn ClientControl>;
 
-    /// `None` if the engine has no [`BinlogReplication`].
     fn binlog_replication(&self) -> Option<&dyn BinlogReplication>;
 
-    /// `None` if the engine has no [`ProxyProtocol`].
     fn proxy_protocol(&self) -> Option<&dyn ProxyProtocol>;
 }

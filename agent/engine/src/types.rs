@@ -1,112 +1,110 @@
 //! Argument and result types of the engine traits.
 
-use regent_core::message::Unfit;
+pub use crate::compat::names::types::*;
+use regent_core::message::Ineligible;
 use regent_core::{MemberId, Position};
 use tokio_util::sync::CancellationToken;
 
-/// A server at one instant.
+/// A snapshot of the server's state.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Status {
-    /// What the server itself says: a client's write would be taken (`read_only=OFF` and so on; not in recovery).
+    /// Whether the server reports that it accepts client writes (`read_only=OFF` and so on; not in recovery).
     pub writable: bool,
-    /// Received or executed, whichever is more.
+    /// The received or executed position, whichever is further.
     pub position: Position,
-    /// What its transactions carry: server UUID (MySQL), server id (MariaDB), empty (PostgreSQL).
+    /// The origin in this server's GTIDs: server UUID (MySQL), server ID (MariaDB), empty (PostgreSQL).
     pub origin: String,
-    /// Identity of the database: system identifier (PostgreSQL), empty else.
+    /// PostgreSQL's system identifier. Empty for other engines.
     pub system_id: String,
     /// Version, as the server prints it.
     pub version: String,
-    /// The stream from the primary, where one is configured.
+    /// `None` if no replication source is configured.
     pub receiver: Option<ReceiverStatus>,
     /// Whether clients are admitted.
     pub open: bool,
     /// Commits that wait for replicas now (MySQL family: 1 stands for "some").
     pub waiting_commits: u64,
-    /// How far replicas have acknowledged, where a primary's position runs ahead of them (PostgreSQL); empty elsewhere.
+    /// The position that replicas have acknowledged, which may lag the primary's (PostgreSQL). Empty for other engines.
     pub acknowledged: String,
 }
 
-/// A replica's stream.
+/// The state of a replica's replication stream.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ReceiverStatus {
-    /// Whether it is connected.
     pub connected: bool,
-    /// Whether it has ended and does not try to connect again (MySQL family).
+    /// Whether the receiver has stopped and will not reconnect (MySQL family).
     pub stopped: bool,
-    /// Whether it could acknowledge, as configured and in force.
+    /// Whether acknowledgements are configured and in effect.
     pub acknowledges: bool,
-    /// How long ago the last transaction or heartbeat came, ms.
+    /// Time since the last transaction or heartbeat arrived.
     pub silent_ms: u64,
-    /// Whether a transaction is on its way, of which a part has come (MySQL family: a replica acknowledges only whole ones).
+    /// Whether a transaction is partly received (MySQL family: a replica acknowledges only complete ones).
     pub receives: bool,
     /// Age of the newest transaction that was applied, ms; 0 when all is applied.
     pub lag_ms: u64,
-    /// Transactions that it has received and not applied (MySQL family); `None` where people have it apply late.
+    /// Transactions received but not applied (MySQL family). `None` if the user has configured delayed replication.
     pub unapplied: Option<u64>,
-    /// Bytes of relay log or WAL that it has received and not applied; `None` where that was not measured.
+    /// Bytes of relay log or WAL received but not applied. `None` if not measured.
     pub unapplied_bytes: Option<u64>,
-    /// The error that stopped it; empty else.
+    /// The error that stopped replication, or empty.
     pub error: String,
-    /// Whether that error means parted histories (reclone).
+    /// Whether the error means that the histories have diverged, which requires a reclone.
     pub diverged: bool,
 }
 
-/// What a frozen server holds.
+/// The state of a replica that has stopped receiving for a failover.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Held {
-    /// Received or executed, whichever is more; nothing more comes.
+pub struct FrozenState {
+    /// The final position: received or executed, whichever is further.
     pub position: Position,
-    /// What its transactions would carry.
+    /// See [`Status::origin`].
     pub origin: String,
-    /// Why it cannot be promoted, in words; `None` when it can.
-    pub unfit: Option<Unfit>,
+    /// Why the server cannot be promoted. `None` if it can.
+    pub unfit: Option<Ineligible>,
 }
 
-/// Where to receive from.
+/// The replication source, and how to replicate from it.
 #[derive(Clone, Debug)]
 pub struct Upstream {
-    /// The primary's member.
     pub member: MemberId,
-    /// Its server's host: a member address, never a Service.
+    /// A member address, never a Kubernetes Service.
     pub host: String,
-    /// Its server's port.
     pub port: u16,
     /// Whether this member may acknowledge: only while it is in the sync set.
     pub acknowledges: bool,
-    /// Whether it may leave what it receives to its kernel, synced now and then (MySQL, MariaDB).
+    /// Whether the relay log may be synced only periodically (MySQL, MariaDB).
     pub unsynced: bool,
-    /// All database members of the cluster, for the rule that a promotion puts in force.
+    /// All database members of the cluster, for the [`SyncRule`] that a promotion enforces.
     pub members: Vec<MemberId>,
     /// How many acknowledgements commits wait for, should this server be promoted.
     pub required_acks: u32,
-    /// What the primary holds, where it is known: histories are compared before the receiver starts.
+    /// The primary's position, if known. The histories are compared before the receiver starts.
     pub primary_position: Option<Position>,
-    /// How often the primary should be heard, ms.
+    /// The interval of the primary's replication heartbeats.
     pub heartbeat_ms: u64,
-    /// Cancelled when a newer order waits: what only waits to see the stream ends; no statement is left half-way.
+    /// Cancelled when a newer order is queued. It ends waits for the stream, but never interrupts a statement.
     pub superseded: CancellationToken,
 }
 
 /// What commits wait for on a primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SyncRule {
-    /// How many replicas; 0: nobody.
+    /// 0 means that commits do not wait.
     pub required_acks: u32,
-    /// The other database members (PostgreSQL names them; only those in the sync set call themselves so).
+    /// The other database members. PostgreSQL lists them all as standbys, but only the sync set connects under those names.
     pub others: Vec<MemberId>,
 }
 
 /// A replica as the primary sees it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Attached {
-    /// Which member.
     pub member: MemberId,
-    /// Whether it is able to acknowledge.
+    /// Whether the replica can acknowledge commits.
     pub acknowledges: bool,
-    /// Whether it streams (has caught up with the stream; not a copy being made).
+    /// Whether the replica has caught up with the stream. False for a clone in progress.
     pub streaming: bool,
-    /// Whether the server may still read its log up to where the replica is (MySQL, which says the same while it sends).
+    /// Whether the primary may still be scanning its binlog for the replica's position. MySQL reports the same state while it
+    /// sends.
     pub seeks: bool,
 }
 
@@ -117,37 +115,32 @@ pub struct Writer {
     pub key: String,
     /// Whether it is a table lock, or has run for a second.
     pub is_lasting: bool,
-    /// For people. It never contains statement text, which may hold users' data.
+    /// Shown to operators. It never contains statement text, which may hold users' data.
     pub description: String,
 }
 
 /// How a demotion ended.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Demoted {
-    /// Fenced in place; this is final.
+    /// The server is fenced in place, at this final position.
     Fenced(Position),
     /// The server must be stopped now. It refuses new clients, but is still writable.
     StopIt,
 }
 
-/// Whom to copy from.
+/// The source of a clone.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Donor {
-    /// Which member.
     pub member: MemberId,
-    /// Its server's host.
     pub host: String,
-    /// Its server's port.
     pub port: u16,
-    /// Size of its data, bytes, where it is known: for the space check and progress.
+    /// The data size, if known, for the free space check and progress reports.
     pub bytes: Option<u64>,
-    /// Whether its agent sees to the log that it keeps for the copy: it does as the primary.
+    /// Whether the donor's agent manages the log retained for the clone. True if the donor is the primary.
     pub keeps_log: bool,
-    /// A FIFO from which its donation is read, where [`crate::traits::Reclone::donation`] says that there is one.
+    /// The FIFO with the streamed clone, if the engine has a [`crate::traits::Reclone::donation`] job.
     pub stream: Option<std::path::PathBuf>,
 }
-
-// === impl Status ===
 
 impl Status {
     /// The [`Position::amount`] that a replica has applied; `None` if it does not replicate, or is delayed on purpose.
@@ -158,20 +151,16 @@ impl Status {
     }
 }
 
-// === impl Upstream ===
-
 impl Upstream {
-    /// For MySQL and MariaDB: after how many received events the relay log is synced. Their own default, or each.
+    /// The number of events between syncs of the relay log (MySQL, MariaDB): the server's default, or 1.
     #[must_use]
     pub fn sync_relay_log(&self) -> u64 {
         if self.unsynced { 10_000 } else { 1 }
     }
 }
 
-// === impl SyncRule ===
-
 impl SyncRule {
-    /// Commits wait for nobody.
+    /// Commits wait for no replica.
     #[must_use]
     pub fn none() -> Self {
         Self { required_acks: 0, others: Vec::new() }

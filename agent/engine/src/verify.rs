@@ -1,40 +1,39 @@
 //! Table checksums for consistency checks between servers.
 //!
 //! ```text
-//!   piece (table, after a key, so many rows) ──► one SELECT ──► count, hash, last key; then the position
+//!   chunk (table, start key, row limit) ──► one SELECT ──► count, hash, last key; then the position
 //! ```
 //!
 //! PostgreSQL's reader is in that engine's module. Readers use separate sessions without locks, and each statement also has a
 //! server-side limit. Rows are read by a read-only account, because a user can make a query on a table call a function.
 
 mod account;
-mod family;
 mod mariadb;
 mod mysql;
+mod mysql_family;
 
 use std::time::Duration;
 
 use async_trait::async_trait;
 pub(crate) use mariadb::Mariadb;
 pub(crate) use mysql::Mysql;
-use regent_core::verify::{Look, Piece, Table, Tables};
+use regent_core::verify::{ChunkRead, Table, TableChunk, Tables};
 
 use crate::error::{EngineError, Fault};
 
 /// The read-only account. It logs in from the local host only, with the agent's password.
 pub(crate) const ACCOUNT: &str = "regent_check";
 
-/// Longest statement that looks at rows, in the server.
-pub(crate) const STATEMENT: Duration = Duration::from_secs(1);
+/// The server-side limit for a statement that reads rows.
+pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Between two questions whether something has happened.
-pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(20);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The error of a replica whose login as [`ACCOUNT`] was `refused`.
 pub(crate) fn waits_for_account(refused: &EngineError) -> EngineError {
-    let why =
+    let reason =
         format!("waiting for the primary to create the account {ACCOUNT}, which an older agent does not do: {}", refused.detail);
-    EngineError::new(refused.doing, Fault::Refused, why)
+    EngineError::new(refused.doing, Fault::Refused, reason)
 }
 
 pub(crate) fn micros(time: Duration) -> u64 {
@@ -44,36 +43,30 @@ pub(crate) fn micros(time: Duration) -> u64 {
 /// Reads the contents of the local server.
 #[async_trait]
 pub trait Contents: Send + Sync {
-    /// The next tables after one, `most` of them, in the order of [`Table`]; with all that could be compared.
-    ///
-    /// # Errors
-    /// As [`crate::traits::Health::status`].
-    async fn tables(&self, after: Option<&Table>, most: usize, deadline: Duration) -> Result<Tables, EngineError>;
+    /// Lists up to `limit` tables that follow `after` in the order of [`Table`], including all that might be comparable.
+    async fn tables(&self, after: Option<&Table>, limit: usize, deadline: Duration) -> Result<Tables, EngineError>;
 
-    /// What the server shows of a piece.
+    /// Computes the checksum of a chunk of rows.
     ///
     /// # Errors
     /// [`crate::Fault::Timeout`]: it takes too long, ask for fewer rows. [`crate::Fault::Server`]: this table cannot be compared.
-    async fn look(&self, piece: &Piece, deadline: Duration) -> Result<Look, EngineError>;
+    async fn look(&self, chunk: &TableChunk, deadline: Duration) -> Result<ChunkRead, EngineError>;
 
-    /// Whether a replica shows all that this position of its primary's contains.
-    ///
-    /// # Errors
-    /// As [`crate::traits::Health::status`].
+    /// Whether all transactions up to the primary's `position` are visible on this replica.
     async fn has_applied(&self, position: &str, deadline: Duration) -> Result<bool, EngineError>;
 
-    /// Returns when this primary shows every commit that was in its log when it was called: replicas may show them before, while it
-    /// waits for their acknowledgement.
+    /// Waits until every commit logged before the call is visible on this primary. Replicas may show a commit earlier, while the
+    /// primary waits for their acknowledgement.
     ///
     /// # Errors
-    /// [`crate::Fault::Timeout`]: commits wait still.
+    /// [`crate::Fault::Timeout`]: commits are still waiting.
     async fn settle(&self, deadline: Duration) -> Result<(), EngineError>;
 
-    /// See [`Look::digest_version`].
+    /// See [`ChunkRead::digest_version`].
     fn digest_version(&self) -> u8 {
         0
     }
 
-    /// Ends the kept connection if it stands idle: a server that shuts down waits for it.
+    /// Closes the persistent connection if it is idle, because a server shutdown would wait for it.
     fn disconnect(&self);
 }

@@ -1,4 +1,4 @@
-//! Decides when a condition becomes an alert, and folds alerts that flap.
+//! Decides when a condition becomes an alert, and suppresses the notifications of flapping alerts.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// An alert that returns within this time is flapping. It must then stay clear this long before its end is notified.
 const STABLE_MS: u64 = 300_000;
 
-/// A problem that is notified.
+/// A problem that triggers a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
@@ -30,7 +30,6 @@ pub enum Condition {
 /// The start or end of a problem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alert {
-    /// Which problem.
     pub condition: Condition,
     /// `false` when it has ended.
     pub firing: bool,
@@ -40,7 +39,7 @@ pub struct Alert {
     pub folded: bool,
 }
 
-/// How notifications reach one target: an item of the reply to `GET /notifications`.
+/// The delivery status of one notification target: an item of the reply to `GET /notifications`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delivery {
     /// The target's name.
@@ -51,7 +50,7 @@ pub struct Delivery {
     pub error: String,
 }
 
-/// What a member can say about a condition.
+/// The result of evaluating a condition on this member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
     /// It holds, with this detail.
@@ -90,7 +89,7 @@ impl Condition {
 
 impl Alert {
     pub(crate) fn summary(&self) -> String {
-        let (began, ended) = match self.condition {
+        let (problem, resolved) = match self.condition {
             Condition::NoQuorum => ("Quorum lost", "Quorum regained"),
             Condition::NotWritable => ("No writable primary", "The primary is writable again"),
             Condition::ReplicationDegraded => ("Replication degraded", "Replication is no longer degraded"),
@@ -99,7 +98,7 @@ impl Alert {
             Condition::VolumeFull => ("Data volume nearly full", "The data volume has space again"),
             Condition::CertificateExpiring => ("Certificate expiring", "Certificate renewed"),
         };
-        let title = if self.firing { began } else { ended };
+        let title = if self.firing { problem } else { resolved };
         if self.detail.is_empty() { title.to_owned() } else { format!("{title}: {}", self.detail) }
     }
 }

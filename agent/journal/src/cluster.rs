@@ -16,25 +16,22 @@ const PAGES_MAX: usize = 1000;
 /// A member whose journal could not be read.
 #[derive(Debug, Serialize)]
 pub struct Missing {
-    /// Its name.
     pub member: String,
-    /// Why not.
     pub error: String,
 }
 
 /// What the members returned.
 #[derive(Debug, Default, Serialize)]
 pub struct Journals {
-    /// The entries of those that answered.
+    /// The entries of the members that replied.
     pub entries: Vec<Entry>,
-    /// The others.
+    /// The members whose journals could not be read.
     pub missing: Vec<Missing>,
 }
 
 /// The SLA report, and the journals that it lacks.
 #[derive(Debug, Serialize)]
 pub struct ClusterReport {
-    /// The figures.
     #[serde(flatten)]
     pub report: Report,
     /// The members that did not answer.
@@ -95,10 +92,10 @@ impl Journals {
         export::audit_rows(&self.entries).into_iter().chain(missing).collect()
     }
 
-    /// `asked_ms` is the time before the journals were collected.
+    /// `requested_ms` is the time before the journals were collected.
     #[must_use]
-    pub fn report(self, period: Range<u64>, asked_ms: u64, targets: Targets) -> ClusterReport {
-        ClusterReport { report: Report::new(&merge(self.entries), period, asked_ms, targets), missing: self.missing }
+    pub fn report(self, period: Range<u64>, requested_ms: u64, targets: Targets) -> ClusterReport {
+        ClusterReport { report: Report::new(&merge(self.entries), period, requested_ms, targets), missing: self.missing }
     }
 }
 
@@ -129,11 +126,11 @@ impl Query {
         })
     }
 
-    /// The media type and body of the reply. `asked_ms` is the time before the journals were collected.
+    /// The media type and body of the reply. `requested_ms` is the time before the journals were collected.
     #[must_use]
-    pub fn answer(self, journals: Journals, asked_ms: u64) -> (&'static str, String) {
+    pub fn answer(self, journals: Journals, requested_ms: u64) -> (&'static str, String) {
         let body = if self.is_report {
-            let report = journals.report(self.period, asked_ms, self.targets);
+            let report = journals.report(self.period, requested_ms, self.targets);
             if self.as_csv { csv(REPORT_COLUMNS, &report.rows()) } else { json!(report).to_string() }
         } else {
             let log = journals.audit(&self.period);

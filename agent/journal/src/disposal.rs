@@ -4,12 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::export::time;
 
-/// A run of the deadline on one backup history. It is recorded twice: before the first deletion, and after the last.
+/// The deletion of one backup history's expired backups. It is recorded twice: before the first deletion, and after the last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Disposal {
     /// The backup history ID.
     pub history: String,
-    /// The deadline.
+    /// The age at which backups are deleted.
     pub after_days: u32,
     /// The names of the base backups.
     pub bases: Vec<String>,
@@ -18,7 +18,7 @@ pub struct Disposal {
     pub dumps: Vec<String>,
     /// The number of WAL or binlog objects.
     pub log_objects: u64,
-    /// The size of all of them.
+    /// The total size of these backups and objects.
     pub bytes: u64,
     /// The time of WAL or binlog that stays although it is more than a day past the deadline.
     pub overdue_ms: Option<u64>,
@@ -27,7 +27,7 @@ pub struct Disposal {
 }
 
 impl Disposal {
-    /// What it covers, as a phrase.
+    /// Describes the affected backups, for use in messages.
     #[must_use]
     pub fn scope(&self) -> String {
         let Self { history, after_days, log_objects, .. } = self;
@@ -59,12 +59,12 @@ pub fn parse_deadline(text: &str) -> Result<u32, String> {
 /// Refuses a deadline that would delete what the retention keeps.
 pub fn check_deadline(after_days: u32, [days, weeks, months]: [u64; 3]) -> Result<(), String> {
     // The first day of the recovery window needs the base backup of the day before.
-    let least = (days + 1).max(7 * weeks).max(30 * months);
-    if u64::from(after_days) >= least {
+    let min_days = (days + 1).max(7 * weeks).max(30 * months);
+    if u64::from(after_days) >= min_days {
         return Ok(());
     }
     Err(format!(
-        "{after_days} days contradict the retention of {days} days, {weeks} weeks and {months} months: give at least {least} \
+        "{after_days} days contradict the retention of {days} days, {weeks} weeks and {months} months: give at least {min_days} \
          days, or shorten `keep`"
     ))
 }

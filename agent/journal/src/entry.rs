@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use regent_core::Epoch;
-use regent_core::state::{AppointReason, Outcome};
+use regent_core::state::{Outcome, PromotionReason};
 use serde::{Deserialize, Serialize};
 
 use crate::alerts::Alert;
@@ -22,7 +22,6 @@ pub struct Entry {
     pub at_ms: u64,
     /// The event as a sentence.
     pub summary: String,
-    /// What happened.
     #[serde(flatten)]
     pub event: Event,
 }
@@ -39,14 +38,14 @@ pub enum Event {
     Alert(Alert),
     /// Evidence that the cluster accepted writes.
     Writable(Span),
-    /// The schedule asked for a base backup.
+    /// A scheduled base backup became due.
     BackupDue {
         /// When the next one is due.
         until_ms: u64,
     },
     /// A base backup is in the repository.
     Backup {
-        /// Its name there.
+        /// Its name in the repository.
         id: String,
     },
     /// A restore or restore drill ended.
@@ -54,10 +53,7 @@ pub enum Event {
     /// Backups reached the disposal deadline.
     Disposal(Disposal),
     /// Events were counted and not recorded, because of the rate limit, a full queue or a failing disk.
-    Dropped {
-        /// How many.
-        count: u64,
-    },
+    Dropped { count: u64 },
     /// A kind from a newer release.
     #[serde(other)]
     Other,
@@ -102,10 +98,10 @@ pub struct Promotion {
     /// The primary before it.
     pub former: Option<String>,
     /// The kind of promotion.
-    pub reason: AppointReason,
+    pub reason: PromotionReason,
     /// How it ended.
     pub outcome: Outcome,
-    /// The cause in words.
+    /// A description of the cause.
     pub why: String,
     /// The duration of each phase.
     pub phases_ms: BTreeMap<String, f64>,
@@ -161,11 +157,11 @@ impl Event {
             Self::Backup { id } => format!("Base backup {id} is complete"),
             Self::Restore(restore) if restore.is_cancelled() => format!("Restore of {} was cancelled", restore.target),
             Self::Restore(Restore { drill, target, duration_ms, error }) => {
-                let what = if *drill { "Restore drill".to_owned() } else { format!("Restore of {target}") };
+                let title = if *drill { "Restore drill".to_owned() } else { format!("Restore of {target}") };
                 if error.is_empty() {
-                    format!("{what} took {}", duration(*duration_ms))
+                    format!("{title} took {}", duration(*duration_ms))
                 } else {
-                    format!("{what} failed: {error}")
+                    format!("{title} failed: {error}")
                 }
             }
             Self::Disposal(disposal) => {
@@ -215,11 +211,11 @@ impl Promotion {
 
     fn summary(&self) -> String {
         let Self { primary, why, .. } = self;
-        let what = match self.reason {
+        let title = match self.reason {
             _ if self.is_restore() => "Restore",
-            AppointReason::Bootstrap => "Bootstrap",
-            AppointReason::Switchover => "Switchover",
-            AppointReason::Restart => "Restart in place",
+            PromotionReason::Bootstrap => "Bootstrap",
+            PromotionReason::Switchover => "Switchover",
+            PromotionReason::Restart => "Restart in place",
             _ => "Failover",
         };
         let result = match (self.outcome, self.former.as_ref().filter(|former| *former != primary)) {
@@ -230,7 +226,7 @@ impl Promotion {
         };
         let cause = if why.is_empty() { String::new() } else { format!(" ({why})") };
         let loss = if self.lost > 0 { ". Acknowledged writes were lost" } else { "" };
-        format!("{what}: {result}{cause}{loss}")
+        format!("{title}: {result}{cause}{loss}")
     }
 }
 

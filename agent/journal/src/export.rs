@@ -91,11 +91,11 @@ fn cause(cause: Cause) -> &'static str {
 /// RFC 4180. A cell that a spreadsheet would run as a formula gets a leading apostrophe.
 #[must_use]
 pub fn csv<const N: usize>(columns: [&str; N], rows: &[[String; N]]) -> String {
-    let inert =
+    let escape =
         |cell: &String| if cell.trim_start().starts_with(['=', '+', '-', '@']) { format!("'{cell}") } else { cell.clone() };
     let mut writer = csv::WriterBuilder::new().quote_style(csv::QuoteStyle::NonNumeric).from_writer(Vec::new());
     for row in std::iter::once(&columns.map(str::to_lowercase)).chain(rows) {
-        writer.write_record(row.iter().map(inert)).expect("rows of equal length, written to memory");
+        writer.write_record(row.iter().map(escape)).expect("rows of equal length, written to memory");
     }
     String::from_utf8_lossy(&writer.into_inner().unwrap_or_default()).into_owned()
 }

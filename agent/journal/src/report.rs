@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use regent_core::Epoch;
-use regent_core::state::AppointReason;
+use regent_core::state::PromotionReason;
 use serde::Serialize;
 
 use crate::alerts::Condition;
@@ -12,9 +12,9 @@ use crate::disposal::Disposal;
 use crate::uptime::Span;
 use crate::{Entry, Event, Restore};
 
-/// The members' clocks and the reports of events differ by this much.
+/// Tolerance for clock skew between members, and for imprecise event times.
 const SLACK_MS: u64 = 1000;
-/// Evidence for the present arrives this much later.
+/// Evidence of writes reaches the journal with up to this delay.
 const PENDING_MS: u64 = 3000;
 /// After a failover, commits may wait this long for a replica.
 const RECOVERY_MS: u64 = 60_000;
@@ -24,7 +24,7 @@ const BOOTSTRAP_MS: u64 = 600_000;
 /// What the service level agreement promises.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Targets {
-    /// The longest restore.
+    /// The longest acceptable restore time.
     pub restore_ms: u64,
     /// The share of scheduled base backups that must be taken.
     pub backup_percent: f64,
@@ -59,24 +59,21 @@ pub struct Report {
     pub backup_target_met: Option<bool>,
     /// What the disposal deadline deleted, oldest first.
     pub disposals: Vec<TimedDisposal>,
-    /// What the figures were compared with.
     pub targets: Targets,
 }
 
 /// A time without evidence of writes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Outage {
-    /// Its start.
     pub from_ms: u64,
-    /// Its length.
     pub duration_ms: u64,
-    /// The gravest cause that was recorded during it.
+    /// The most severe cause that was recorded during the outage.
     pub cause: Cause,
     /// The summary of that entry.
     pub detail: String,
 }
 
-/// Why the cluster accepted no writes, from the least grave.
+/// Why the cluster accepted no writes, in increasing order of severity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
@@ -182,7 +179,7 @@ fn measured_period(entries: &[Entry], spans: &[Range<u64>], period: Range<u64>, 
     let newest_ms = spans.iter().map(|span| span.end).max().filter(|end| end.abs_diff(now_ms) < PENDING_MS);
     let end = period.end.min(newest_ms.unwrap_or(now_ms));
     let bootstrap_ms = entries.iter().find_map(|entry| match &entry.event {
-        Event::Promotion(promotion) if promotion.reason == AppointReason::Bootstrap => Some(entry.at_ms),
+        Event::Promotion(promotion) if promotion.reason == PromotionReason::Bootstrap => Some(entry.at_ms),
         _ => None,
     });
     let start = match (bootstrap_ms, spans.first()) {
@@ -230,9 +227,9 @@ fn cause(entry: &Entry, gap: &Range<u64>) -> Option<Cause> {
         Event::Promotion(promotion) => {
             let duration_ms = promotion.phases_ms.values().sum::<f64>() as u64;
             match promotion.reason {
-                AppointReason::Bootstrap => None,
+                PromotionReason::Bootstrap => None,
                 _ if promotion.is_restore() => explains(duration_ms).then_some(Cause::Restore),
-                AppointReason::Switchover => explains(duration_ms).then_some(Cause::Switchover),
+                PromotionReason::Switchover => explains(duration_ms).then_some(Cause::Switchover),
                 _ => explains(duration_ms + RECOVERY_MS).then_some(Cause::Failover),
             }
         }

@@ -1,4 +1,4 @@
-//! Limits how many refusals are recorded, so that a stranger cannot push older entries out of the journal.
+//! Limits how many refusals are recorded, so that an unauthorized caller cannot push older entries out of the journal.
 
 const BURST: u64 = 30;
 const INTERVAL_MS: u64 = 60_000;

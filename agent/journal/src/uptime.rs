@@ -6,18 +6,16 @@ use regent_core::Epoch;
 use serde::{Deserialize, Serialize};
 
 /// A span is recorded after this long, so that it reaches the backup repository.
-const LONGEST_MS: u64 = 3_600_000;
+const SPAN_MAX_MS: u64 = 3_600_000;
 
 /// A time during which the cluster accepted writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Span {
-    /// Its start.
     pub from_ms: u64,
-    /// Its end.
     pub to_ms: u64,
     /// The primary's epoch.
     pub epoch: Epoch,
-    /// Whether the primary's own agent saw it. Others hear of it from the Raft leader, and miss short stalls.
+    /// Whether the primary's own agent observed it. Other members rely on the Raft leader, and miss short stalls.
     pub direct: bool,
     /// Whether it began when a commit stall ended.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -27,11 +25,9 @@ pub struct Span {
 /// What a member knows after one turn of its event loop.
 #[derive(Clone, Copy, Debug)]
 pub struct Observation {
-    /// The present time.
     pub now_ms: u64,
     /// The last moment known to be writable.
     pub writable_ms: u64,
-    /// The current epoch.
     pub epoch: Epoch,
     /// See [`Span::direct`].
     pub direct: bool,
@@ -52,7 +48,7 @@ pub struct Uptime {
 }
 
 impl Uptime {
-    /// Whether the last writable moment is older than the tolerance. A new epoch alone, which ends the span, is not that.
+    /// Whether the last writable moment is older than the tolerance. A new epoch ends the span, but does not set this.
     #[must_use]
     pub fn is_overdue(&self) -> bool {
         self.is_overdue
@@ -65,8 +61,8 @@ impl Uptime {
     }
 
     /// Returns the span that this observation ends.
-    pub fn observe(&mut self, seen: Observation) -> Option<Span> {
-        let Observation { now_ms, writable_ms, epoch, direct, stalled, tolerance_ms } = seen;
+    pub fn observe(&mut self, observation: Observation) -> Option<Span> {
+        let Observation { now_ms, writable_ms, epoch, direct, stalled, tolerance_ms } = observation;
         let since_ms = self.epoch.filter(|(known, _)| *known == epoch).map_or(now_ms, |(_, since_ms)| since_ms.min(now_ms));
         self.epoch = Some((epoch, since_ms));
         self.is_overdue = now_ms.saturating_sub(writable_ms) > tolerance_ms;
@@ -79,7 +75,7 @@ impl Uptime {
         };
         if let Some(open) = self.open.as_mut().filter(continues) {
             open.to_ms = open.to_ms.max(writable_ms);
-            if open.to_ms - open.from_ms < LONGEST_MS {
+            if open.to_ms - open.from_ms < SPAN_MAX_MS {
                 return None;
             }
         }

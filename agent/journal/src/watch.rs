@@ -1,10 +1,10 @@
-//! Derives events from a member's periodic look at the cluster.
+//! Derives events from a member's periodic observation of the cluster.
 
 mod conditions;
 
 use jiff::Timestamp;
 use regent_core::backup::{BackupStatus, BaseStatus, RestoreStatus};
-use regent_core::state::{AppointReason, HistoryEntry, Outcome, Phase, SyncMode};
+use regent_core::state::{HistoryEntry, Outcome, Phase, PromotionReason, SyncMode};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{Epoch, MemberId};
 use serde::{Deserialize, Serialize};
@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 use crate::alerts::{Alerts, Condition};
 use crate::{Entry, Event, Promotion, Restore};
 
-/// Missed backup times that one step records.
+/// One step records at most this many missed backup times.
 const DUE_MAX: usize = 100;
 /// A cluster that is unavailable this long after `regentctl start` raises alerts again.
-const START_MS: u64 = 60_000;
+const START_GRACE_MS: u64 = 60_000;
 
 /// What the journal needs to know about backups. In a pod, only the archiver's container has the rest of their configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -35,7 +35,6 @@ impl BackupPlan {
 /// What a member knows at one moment.
 #[derive(Clone, Copy)]
 pub struct Status<'a> {
-    /// The present time.
     pub now_ms: u64,
     /// This member.
     pub member: &'a MemberView,
@@ -43,7 +42,7 @@ pub struct Status<'a> {
     pub cluster: &'a ClusterView,
     /// The failover history.
     pub history: &'a [&'a HistoryEntry],
-    /// No majority has been heard for a whole lease.
+    /// Whether this member has had no contact with a majority for a whole lease.
     pub cut_off: bool,
     /// Whether there is recent evidence of writes.
     pub writable: bool,
@@ -63,7 +62,7 @@ pub struct Status<'a> {
 pub struct Watch {
     /// The time of the first step. Earlier history is imported without notifications.
     started_ms: Option<u64>,
-    /// A new cluster is degraded until its replicas are cloned, and that is no alert.
+    /// A new cluster is degraded until its replicas are cloned, which must not raise an alert.
     was_synchronous: bool,
     alerts: Alerts,
     /// When the cluster was last seen stopped, until it accepts writes again.
@@ -89,7 +88,7 @@ impl Watch {
         self.was_synchronous |= status.cluster.sync.mode == SyncMode::Sync && !status.cluster.sync.members.is_empty();
         let mut events = self.promotions(status);
         let is_planned = self.is_planned_downtime(status);
-        for (condition, finding) in conditions::find(status, self.was_synchronous) {
+        for (condition, finding) in conditions::evaluate(status, self.was_synchronous) {
             let finding = if is_planned { conditions::during_downtime(condition, finding) } else { finding };
             events.extend(self.alerts.step(status.now_ms, condition, finding).map(|alert| (status.now_ms, Event::Alert(alert))));
         }
@@ -99,7 +98,7 @@ impl Watch {
         events
     }
 
-    /// Returns the new ones of the repository's disposal records. The archiver cannot add events of another kind this way.
+    /// Returns the repository's new disposal records. Other kinds are ignored, so the archiver cannot inject events.
     pub fn disposals(&mut self, mut records: Vec<Entry>) -> Vec<(u64, Event)> {
         records.retain(|record| record.seq > self.disposal_seq && matches!(record.event, Event::Disposal(_)));
         self.disposal_seq = records.last().map_or(self.disposal_seq, |record| record.seq);
@@ -118,7 +117,7 @@ impl Watch {
         } else if status.writable && status.cluster.phase == Some(Phase::Serving) {
             self.stopped_ms = None;
         }
-        status.member.leaving || self.stopped_ms.is_some_and(|at_ms| status.now_ms.abs_diff(at_ms) < START_MS)
+        status.member.leaving || self.stopped_ms.is_some_and(|at_ms| status.now_ms.abs_diff(at_ms) < START_GRACE_MS)
     }
 
     fn promotions(&mut self, status: Status<'_>) -> Vec<(u64, Event)> {
@@ -148,7 +147,7 @@ impl Watch {
                 && member == status.member.id
                 && outcome == Outcome::Served
                 && !entry.is_planned_start()
-                && reason != AppointReason::Bootstrap;
+                && reason != PromotionReason::Bootstrap;
             let why = with_names(&why, &status.cluster.members);
             let (primary, former) = (name(member), former.map(name));
             events.push((

@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use regent_core::backup::{BackupStatus, BaseStatus, RestoreStatus};
-use regent_core::state::{AppointReason, HistoryEntry, Outcome, SyncMode};
+use regent_core::state::{HistoryEntry, Outcome, PromotionReason, SyncMode};
 use regent_core::view::{CertificateView, ClusterView, MemberView, SyncView, VolumeView};
 use regent_core::{Epoch, MemberId};
 use regent_journal::alerts::{Alerts, Condition, Finding};
@@ -43,7 +43,7 @@ fn time_without_evidence_is_downtime() {
 }
 
 #[test]
-fn a_replica_replaces_a_lost_journal_but_hides_no_stall() {
+fn replica_evidence_covers_a_lost_journal_but_hides_no_stall() {
     assert_eq!(report(vec![writable(0, 100, 1, false)]).downtime_ms, 0);
     assert_eq!(report(vec![writable(0, 100, 1, false), writable(0, 40, 1, true), writable(42, 90, 1, true)]).downtime_ms, 2000);
 }
@@ -61,12 +61,12 @@ fn backups_and_restores_are_compared_with_their_targets() {
 }
 
 #[test]
-fn a_span_ends_at_a_new_epoch_a_stall_and_a_silence() {
+fn span_ends_at_a_new_epoch_a_stall_or_missing_evidence() {
     let mut uptime = Uptime::default();
     // The third moment is the former primary's.
-    let seen =
+    let observations =
         [(0, 0, 1, 0), (5, 5, 1, 0), (6, 5, 2, 0), (8, 8, 2, 0), (9, 9, 2, 0), (12, 12, 2, 3), (14, 14, 2, 3), (30, 14, 2, 3)];
-    let ended = seen.into_iter().filter_map(|(now_ms, writable_ms, epoch, stalled)| {
+    let ended = observations.into_iter().filter_map(|(now_ms, writable_ms, epoch, stalled)| {
         let (epoch, stalled) = (Epoch(epoch), Duration::from_millis(stalled));
         uptime.observe(Observation { now_ms, writable_ms, epoch, direct: true, stalled, tolerance_ms: 10 })
     });
@@ -120,10 +120,10 @@ fn problems_and_their_recovery_are_alerts() {
     };
     assert_eq!(step(status(&MemberView::default(), &degraded)), [], "the replicas are still being cloned");
     assert_eq!(step(status(&MemberView::default(), &cluster())), []);
-    let (sick, failing) = (member(99, 100), BackupStatus { trouble: "no bucket".to_owned(), ..BackupStatus::default() });
-    let bad = Status { backups: Some(&failing), ..status(&sick, &degraded) };
-    let at_once = [Condition::ReplicationDegraded, Condition::VolumeFull, Condition::CertificateExpiring];
-    assert_eq!(step(bad), at_once.map(|condition| (condition, true)));
+    let (unhealthy, failing) = (member(99, 100), BackupStatus { trouble: "no bucket".to_owned(), ..BackupStatus::default() });
+    let bad = Status { backups: Some(&failing), ..status(&unhealthy, &degraded) };
+    let immediate = [Condition::ReplicationDegraded, Condition::VolumeFull, Condition::CertificateExpiring];
+    assert_eq!(step(bad), immediate.map(|condition| (condition, true)));
     assert_eq!(step(Status { now_ms: 10_000, ..bad }), [(Condition::BackupFailing, true)]);
     assert_eq!(step(status(&member(100, u64::MAX), &cluster())).iter().filter(|(_, firing)| !firing).count(), 4);
 }
@@ -132,7 +132,7 @@ fn problems_and_their_recovery_are_alerts() {
 fn only_a_new_promotion_of_this_member_is_notified() {
     let promotion = |epoch, member| {
         let (former, phases_ms, lost, why, in_vain) = Default::default();
-        let (reason, outcome) = (AppointReason::Crash, Outcome::Served);
+        let (reason, outcome) = (PromotionReason::Crash, Outcome::Served);
         HistoryEntry {
             epoch: Epoch(epoch),
             member: MemberId(member),
@@ -197,7 +197,7 @@ fn the_promotion_of_a_restore_is_named_and_planned() {
         epoch: Epoch(2),
         primary: "m1".to_owned(),
         former: None,
-        reason: AppointReason::Restart,
+        reason: PromotionReason::Restart,
         outcome: Outcome::Served,
         why: "restored: latest".to_owned(),
         phases_ms: [].into(),
@@ -237,7 +237,7 @@ fn a_new_epoch_alone_is_no_write_outage() {
 }
 
 #[test]
-fn a_result_replaces_its_intent() {
+fn merge_replaces_a_pending_request_with_its_result() {
     let request = |id: &str, status| (5, Event::Request(Request { id: id.to_owned(), status, ..Request::default() }));
     let merged = entries(vec![request("a", None), request("b", None), request("a", Some(200))]);
     assert_eq!(

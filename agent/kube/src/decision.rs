@@ -1,56 +1,55 @@
 //! Decides how to update an API object from its current state. No I/O, so every case has a test.
 
+pub use crate::compat::decision::*;
 use regent_core::Epoch;
 
-/// What this member wants the object to say.
+/// The desired state of the object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// The epoch that it is primary of.
+    /// The epoch in which this member is primary.
     pub epoch: Epoch,
-    /// Its pod's name.
+    /// The name of this member's pod.
     pub holder: String,
 }
 
-/// What the object says.
+/// The current state of the object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen {
-    /// Whether it carries Regent's label: nobody else's object is touched.
+pub struct ObjectState {
+    /// Whether it has Regent's `managed-by` label. Other objects are never modified.
     pub ours: bool,
-    /// The annotation `regent.dev/epoch` as it is written; `None` where there is none.
+    /// The raw annotation `regent.dev/epoch`, if present.
     pub epoch: Option<String>,
     /// The annotation `regent.dev/holder`.
     pub holder: String,
-    /// Whether it already leads clients to this member, as this member would write it.
+    /// Whether it already routes clients to this member, exactly as this member would write it.
     pub leads_here: bool,
 }
 
-/// What to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Write, if the object is still the one that was read.
+    /// Update the object, unless it has changed since it was read.
     Write,
-    /// Nothing: it says what it should.
+    /// The object is up to date.
     Settled,
-    /// Give up: there is a newer primary, or another one of this epoch.
+    /// Do not write: the object names a newer epoch, or another primary of this epoch.
     Superseded {
-        /// Its epoch.
         epoch: Epoch,
-        /// Its pod.
+        /// That primary's pod.
         holder: String,
     },
-    /// Give up: the object cannot be used; what, and the remedy.
+    /// Do not write: the object cannot be used. The text gives the problem and the remedy.
     Unusable(String),
 }
 
-/// Decides. The epoch only grows, and within an epoch the holder stays: the API server enforces the same rule.
+/// The epoch only increases, and the holder never changes within an epoch. The API server enforces the same rule.
 #[must_use]
-pub fn decide(seen: &Seen, claim: &Claim) -> Decision {
-    if !seen.ours {
+pub fn decide(current: &ObjectState, claim: &Claim) -> Decision {
+    if !current.ours {
         let remedy =
             "it is not labelled app.kubernetes.io/managed-by=regent: delete or rename it, and the controller creates its own";
         return Decision::Unusable(remedy.to_owned());
     }
-    let epoch = match seen.epoch.as_deref() {
+    let epoch = match current.epoch.as_deref() {
         None | Some("") => Epoch(0),
         Some(text) => match text.parse() {
             Ok(number) => Epoch(number),
@@ -63,11 +62,11 @@ pub fn decide(seen: &Seen, claim: &Claim) -> Decision {
             }
         },
     };
-    let same_holder = seen.holder == claim.holder;
+    let same_holder = current.holder == claim.holder;
     if epoch > claim.epoch || (epoch == claim.epoch && !same_holder) {
-        return Decision::Superseded { epoch, holder: seen.holder.clone() };
+        return Decision::Superseded { epoch, holder: current.holder.clone() };
     }
-    if epoch == claim.epoch && seen.leads_here { Decision::Settled } else { Decision::Write }
+    if epoch == claim.epoch && current.leads_here { Decision::Settled } else { Decision::Write }
 }
 
 #[cfg(test)]
@@ -78,67 +77,67 @@ mod tests {
         Claim { epoch: Epoch(9), holder: "db-1".to_owned() }
     }
 
-    fn seen(epoch: &str, holder: &str, leads_here: bool) -> Seen {
-        Seen { ours: true, epoch: Some(epoch.to_owned()), holder: holder.to_owned(), leads_here }
+    fn state(epoch: &str, holder: &str, leads_here: bool) -> ObjectState {
+        ObjectState { ours: true, epoch: Some(epoch.to_owned()), holder: holder.to_owned(), leads_here }
     }
 
     #[test]
     fn an_older_epoch_is_overwritten() {
-        assert_eq!(decide(&seen("8", "db-0", false), &claim()), Decision::Write);
+        assert_eq!(decide(&state("8", "db-0", false), &claim()), Decision::Write);
     }
 
     #[test]
-    fn an_older_epoch_of_our_own_is_overwritten_even_if_it_leads_here() {
-        assert_eq!(decide(&seen("8", "db-1", true), &claim()), Decision::Write);
+    fn own_older_epoch_is_overwritten_even_if_it_routes_here() {
+        assert_eq!(decide(&state("8", "db-1", true), &claim()), Decision::Write);
     }
 
     #[test]
-    fn an_object_as_the_controller_makes_it_is_written() {
-        assert_eq!(decide(&seen("0", "", false), &claim()), Decision::Write);
-        assert_eq!(decide(&Seen { epoch: None, ..seen("", "", false) }, &claim()), Decision::Write);
+    fn object_newly_created_by_the_controller_is_written() {
+        assert_eq!(decide(&state("0", "", false), &claim()), Decision::Write);
+        assert_eq!(decide(&ObjectState { epoch: None, ..state("", "", false) }, &claim()), Decision::Write);
     }
 
     #[test]
     fn epochs_are_compared_as_numbers() {
         let ten = Claim { epoch: Epoch(10), ..claim() };
-        assert_eq!(decide(&seen("9", "db-0", false), &ten), Decision::Write);
+        assert_eq!(decide(&state("9", "db-0", false), &ten), Decision::Write);
         let superseded = Decision::Superseded { epoch: Epoch(10), holder: "db-0".to_owned() };
-        assert_eq!(decide(&seen("10", "db-0", false), &claim()), superseded);
+        assert_eq!(decide(&state("10", "db-0", false), &claim()), superseded);
     }
 
     #[test]
     fn a_newer_epoch_is_never_overwritten() {
         let superseded = Decision::Superseded { epoch: Epoch(10), holder: "db-1".to_owned() };
-        assert_eq!(decide(&seen("10", "db-1", true), &claim()), superseded);
+        assert_eq!(decide(&state("10", "db-1", true), &claim()), superseded);
     }
 
     #[test]
-    fn within_an_epoch_the_holder_stays() {
+    fn holder_never_changes_within_an_epoch() {
         let superseded = Decision::Superseded { epoch: Epoch(9), holder: "db-0".to_owned() };
-        assert_eq!(decide(&seen("9", "db-0", false), &claim()), superseded);
+        assert_eq!(decide(&state("9", "db-0", false), &claim()), superseded);
     }
 
     #[test]
-    fn what_is_written_already_is_not_written_again() {
-        assert_eq!(decide(&seen("9", "db-1", true), &claim()), Decision::Settled);
+    fn up_to_date_object_is_not_rewritten() {
+        assert_eq!(decide(&state("9", "db-1", true), &claim()), Decision::Settled);
     }
 
     #[test]
     fn an_endpoint_that_was_emptied_in_our_epoch_is_written_again() {
-        assert_eq!(decide(&seen("9", "db-1", false), &claim()), Decision::Write);
+        assert_eq!(decide(&state("9", "db-1", false), &claim()), Decision::Write);
     }
 
     #[test]
     fn a_foreign_object_is_left_alone() {
-        let foreign = Seen { ours: false, ..seen("0", "", false) };
-        assert!(matches!(decide(&foreign, &claim()), Decision::Unusable(why) if why.contains("managed-by=regent")));
+        let foreign = ObjectState { ours: false, ..state("0", "", false) };
+        assert!(matches!(decide(&foreign, &claim()), Decision::Unusable(reason) if reason.contains("managed-by=regent")));
     }
 
     #[test]
-    fn an_epoch_that_is_no_number_is_left_alone() {
+    fn object_with_non_numeric_epoch_is_not_modified() {
         for damaged in ["x", "-1", "9.0", " 9", "99999999999999999999"] {
-            let decision = decide(&seen(damaged, "db-1", false), &claim());
-            assert!(matches!(&decision, Decision::Unusable(why) if why.contains(damaged)), "{damaged}: {decision:?}");
+            let decision = decide(&state(damaged, "db-1", false), &claim());
+            assert!(matches!(&decision, Decision::Unusable(reason) if reason.contains(damaged)), "{damaged}: {decision:?}");
         }
     }
 }

@@ -1,33 +1,35 @@
 //! The agent's writes to Kubernetes: the primary's endpoint, Events and the bootstrap record.
 //!
 //! ```text
-//!   agent's loop ── Standing (watch, newest only) ──► Publisher ── GET, PUT with resourceVersion ──► c-primary-v4, c-primary-v6
-//!                ── Happening (bounded queue) ──────► Recorder ── Events ──► API server
-//!   start ─────────────────────────────────────────► claim ── PUT with resourceVersion ──► ConfigMap c-regent
+//!   event loop ── PublishState (watch) ──────► Publisher ── GET, PUT with resourceVersion ──► c-primary-v4, c-primary-v6
+//!              ── PodEvent (bounded queue) ──► Recorder ── Events ──► API server
+//!   startup ─────────────────────────────────► claim ── PUT with resourceVersion ──► ConfigMap c-regent
 //! ```
 //!
-//! Nothing in the agent waits for any of it: with the API server down the cluster fails over as always, and the newest epoch
-//! is published when the server is back. What decides is in [`decision`] and [`target`], without I/O.
+//! The agent never waits for these writes. Failover works while the API server is down, and the newest epoch is published when it
+//! returns. The decision logic is in [`decision`] and [`target`], and does no I/O.
 
-pub mod access;
-mod authority;
+mod backoff;
+pub mod bootstrap;
+mod ca;
+pub mod client;
+mod compat;
 pub mod decision;
 pub mod events;
-pub mod founding;
 pub mod metrics;
-mod pause;
 pub mod publisher;
 pub mod scaling;
-pub mod standing;
+pub mod state;
 pub mod target;
 
-pub use access::{Access, AccessError, ApiError, Source};
-pub use authority::{publish_authority, publish_database_ca};
-pub use decision::{Claim, Decision, Seen, decide};
-pub use events::{Happening, Recorder};
-pub use founding::{Founding, claim};
+pub use crate::compat::root::*;
+pub use bootstrap::{BootstrapClaim, claim};
+pub use ca::{publish_cluster_ca, publish_database_ca};
+pub use client::{AccessError, ApiError, KubeClient, Source};
+pub use decision::{Claim, Decision, ObjectState, decide};
+pub use events::{PodEvent, Recorder};
 pub use metrics::KubeMetrics;
 pub use publisher::{Published, Publisher, PublisherOptions};
-pub use scaling::is_superfluous;
-pub use standing::Standing;
+pub use scaling::is_scaled_down;
+pub use state::PublishState;
 pub use target::{Family, Pod, Repoint, Target};

@@ -1,7 +1,7 @@
 //! Points the primary Service to this member while it is primary, with one compare-and-swap per epoch.
 //!
-//! A task for each object, driven by [`Standing`] alone: it holds the newest value only, so a slow API server never holds up
-//! the agent, and what is published when it is back is the newest epoch.
+//! Each object has a task that watches only the latest [`PublishState`]. A slow API server therefore never blocks the agent, and
+//! gets the newest epoch when it recovers.
 
 mod worker;
 
@@ -11,124 +11,117 @@ use std::time::Duration;
 use regent_core::{Clocks, Epoch};
 use tokio::sync::watch;
 
-use crate::access::Access;
+use crate::client::KubeClient;
 use crate::events::Recorder;
 use crate::metrics::KubeMetrics;
-use crate::standing::Standing;
+use crate::state::PublishState;
 use crate::target::{Pod, Repoint};
 use worker::Worker;
 
-/// What a publisher is told.
 pub struct PublisherOptions {
-    /// Name of the cluster: the objects are called after it.
+    /// The cluster name, which is the prefix of the object names.
     pub cluster: String,
     /// This member's pod.
     pub pod: Pod,
-    /// How.
+    /// How clients are routed to the primary.
     pub repoint: Repoint,
-    /// The port that slices lead to: the server's or the router's.
+    /// The target port of the EndpointSlices: the server's or the router's.
     pub port: u16,
-    /// Both clocks of the lease.
+    /// Reads the two clocks that measure the lease.
     pub clock: fn() -> Clocks,
 }
 
-/// The objects name this member.
+/// All objects point to this member in `epoch`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Published {
-    /// In this epoch.
     pub epoch: Epoch,
-    /// From writable to the last write's answer; `None` when they named it already.
+    /// The time from becoming writable to the reply to the last write. `None` if no write was needed.
     pub took: Option<Duration>,
 }
 
-/// The running publisher; it ends when the sender of its [`Standing`] is dropped.
+/// The running publisher; it ends when the sender of its [`PublishState`] is dropped.
 pub struct Publisher {
     published: watch::Receiver<Option<Published>>,
 }
 
-/// What the tasks share.
-struct Common {
-    access: Arc<Access>,
+/// The state shared by the workers.
+struct Shared {
+    client: Arc<KubeClient>,
     options: PublisherOptions,
     metrics: KubeMetrics,
     recorder: Recorder,
-    /// For each object: the epoch in which it names this member, and whether we wrote that.
-    done: Mutex<Vec<Option<(Epoch, bool)>>>,
+    /// For each object: the epoch in which it points to this member, and whether this process wrote that.
+    epochs: Mutex<Vec<Option<(Epoch, bool)>>>,
     published: watch::Sender<Option<Published>>,
 }
-
-// === impl Publisher ===
 
 impl Publisher {
     /// Starts the tasks.
     #[must_use]
     pub fn start(
         options: PublisherOptions,
-        access: Arc<Access>,
-        standing: &watch::Receiver<Standing>,
+        client: Arc<KubeClient>,
+        state: &watch::Receiver<PublishState>,
         metrics: KubeMetrics,
         recorder: Recorder,
     ) -> Self {
         let targets = options.repoint.targets(&options.cluster, &options.pod, options.port);
         let (sender, published) = watch::channel(None);
-        let done = Mutex::new(vec![None; targets.len()]);
-        let common = Arc::new(Common { access, options, metrics, recorder, done, published: sender });
+        let epochs = Mutex::new(vec![None; targets.len()]);
+        let shared = Arc::new(Shared { client, options, metrics, recorder, epochs, published: sender });
         for (index, target) in targets.into_iter().enumerate() {
-            tokio::spawn(Worker::new(Arc::clone(&common), index, target, standing.clone()).run());
+            tokio::spawn(Worker::new(Arc::clone(&shared), index, target, state.clone()).run());
         }
         Self { published }
     }
 
-    /// The newest epoch in which all objects name this member; `None` while they do not.
+    /// The newest epoch in which all objects point to this member. `None` while they do not.
     #[must_use]
     pub fn published(&self) -> watch::Receiver<Option<Published>> {
         self.published.clone()
     }
 }
 
-// === impl Common ===
-
-impl Common {
+impl Shared {
     fn now(&self) -> Clocks {
         (self.options.clock)()
     }
 
-    /// Object `index` names this member in `epoch`; `wrote` if it did not before.
-    fn names_us(&self, index: usize, epoch: Epoch, wrote: bool, standing: Standing) {
-        let mut done = self.done.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = done[index].filter(|(of, _)| *of == epoch);
-        done[index] = Some((epoch, wrote || before.is_some_and(|(_, wrote)| wrote)));
-        let all = done.iter().all(|done| done.is_some_and(|(of, _)| of == epoch));
-        let known = self.published.borrow().map(|published| published.epoch) == Some(epoch);
-        if all {
-            self.metrics.names_us(Some(true));
+    /// Records that object `index` points to this member in `epoch`. `wrote` is set if that needed a write.
+    fn mark_published(&self, index: usize, epoch: Epoch, wrote: bool, state: PublishState) {
+        let mut epochs = self.epochs.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = epochs[index].filter(|(stored, _)| *stored == epoch);
+        epochs[index] = Some((epoch, wrote || before.is_some_and(|(_, wrote)| wrote)));
+        let all_published = epochs.iter().all(|epochs| epochs.is_some_and(|(stored, _)| stored == epoch));
+        let is_reported = self.published.borrow().map(|published| published.epoch) == Some(epoch);
+        if all_published {
+            self.metrics.set_published(Some(true));
         }
-        if !all || known {
+        if !all_published || is_reported {
             return;
         }
-        let wrote = done.iter().flatten().any(|(_, wrote)| *wrote);
-        let took = match standing {
-            Standing::Primary { since, .. } if wrote => Some(self.now().at_least_since(since)),
+        let wrote = epochs.iter().flatten().any(|(_, wrote)| *wrote);
+        let took = match state {
+            PublishState::Primary { since, .. } if wrote => Some(self.now().at_least_since(since)),
             _ => None,
         };
-        self.metrics.published(epoch, took);
+        self.metrics.record_publish(epoch, took);
         self.published.send_replace(Some(Published { epoch, took }));
     }
 
-    /// Object `index` does not name this member, though it is primary.
-    fn names_another(&self, index: usize) {
-        self.forget(index);
-        self.metrics.names_us(Some(false));
+    /// Records that object `index` does not point to this member, although it is primary.
+    fn mark_unpublished(&self, index: usize) {
+        self.clear(index);
+        self.metrics.set_published(Some(false));
     }
 
-    /// This member is no primary.
-    fn other(&self, index: usize) {
-        self.forget(index);
-        self.metrics.names_us(None);
+    fn mark_not_primary(&self, index: usize) {
+        self.clear(index);
+        self.metrics.set_published(None);
     }
 
-    fn forget(&self, index: usize) {
-        self.done.lock().unwrap_or_else(PoisonError::into_inner)[index] = None;
+    fn clear(&self, index: usize) {
+        self.epochs.lock().unwrap_or_else(PoisonError::into_inner)[index] = None;
         self.published.send_if_modified(|published| published.take().is_some());
     }
 }

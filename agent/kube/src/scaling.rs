@@ -3,26 +3,24 @@
 
 use serde_json::Value;
 
-use crate::access::{Access, ApiError};
+use crate::client::{ApiError, KubeClient};
+pub use crate::compat::scaling::*;
 use crate::target::Pod;
 
-/// Whether its StatefulSet has no place for `pod`, which so will not be made again.
-///
-/// # Errors
-/// When the API server cannot be reached or refuses; nothing is known then.
-pub async fn is_superfluous(access: &Access, pod: &Pod) -> Result<bool, ApiError> {
+/// Whether the ordinal of `pod` is outside its StatefulSet's range, so that it will not be recreated.
+pub async fn is_scaled_down(client: &KubeClient, pod: &Pod) -> Result<bool, ApiError> {
     let Some((name, ordinal)) = pod.name.rsplit_once('-') else { return Ok(false) };
     let Ok(ordinal) = ordinal.parse() else { return Ok(false) };
-    match access.get(&format!("/apis/apps/v1/namespaces/{}/statefulsets/{name}", pod.namespace)).await {
-        Ok(set) => Ok(is_beyond(&set, ordinal)),
-        // The whole set goes, or its pods were taken from it: who is left decides.
+    match client.get(&format!("/apis/apps/v1/namespaces/{}/statefulsets/{name}", pod.namespace)).await {
+        Ok(set) => Ok(is_surplus(&set, ordinal)),
+        // The StatefulSet was deleted or its pods were orphaned. The remaining members decide about membership.
         Err(ApiError::NotFound) => Ok(false),
         Err(error) => Err(error),
     }
 }
 
-/// A set of nobody only sleeps, and the members of one that is deleted may come back with their volumes.
-fn is_beyond(set: &Value, ordinal: i64) -> bool {
+/// A StatefulSet scaled to zero is only hibernating, and the members of a deleted one may return with their volumes.
+fn is_surplus(set: &Value, ordinal: i64) -> bool {
     let spec = &set["spec"];
     let (replicas, first) = (spec["replicas"].as_i64().unwrap_or(1), spec["ordinals"]["start"].as_i64().unwrap_or(0));
     set["metadata"]["deletionTimestamp"].is_null() && replicas > 0 && !(first..first + replicas).contains(&ordinal)
@@ -35,19 +33,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_pod_without_a_place_is_superfluous() {
-        let of = |spec: Value| json!({ "metadata": { "name": "db" }, "spec": spec });
-        assert!(is_beyond(&of(json!({ "replicas": 2 })), 2));
-        assert!(!is_beyond(&of(json!({ "replicas": 2 })), 1));
-        assert!(!is_beyond(&of(json!({ "replicas": 2, "ordinals": { "start": 1 } })), 2));
-        assert!(is_beyond(&of(json!({ "replicas": 2, "ordinals": { "start": 1 } })), 0), "the numbers have moved on");
-        assert!(is_beyond(&of(json!({})), 1));
+    fn only_an_ordinal_outside_the_range_is_surplus() {
+        let set = |spec: Value| json!({ "metadata": { "name": "db" }, "spec": spec });
+        assert!(is_surplus(&set(json!({ "replicas": 2 })), 2));
+        assert!(!is_surplus(&set(json!({ "replicas": 2 })), 1));
+        assert!(!is_surplus(&set(json!({ "replicas": 2, "ordinals": { "start": 1 } })), 2));
+        assert!(is_surplus(&set(json!({ "replicas": 2, "ordinals": { "start": 1 } })), 0), "the numbers have moved on");
+        assert!(is_surplus(&set(json!({})), 1));
     }
 
     #[test]
-    fn nobody_leaves_a_set_that_sleeps_or_is_deleted() {
-        assert!(!is_beyond(&json!({ "spec": { "replicas": 0 } }), 2));
+    fn hibernating_or_deleted_stateful_set_has_no_surplus_pod() {
+        assert!(!is_surplus(&json!({ "spec": { "replicas": 0 } }), 2));
         let deleted = json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" }, "spec": { "replicas": 1 } });
-        assert!(!is_beyond(&deleted, 2));
+        assert!(!is_surplus(&deleted, 2));
     }
 }

@@ -5,34 +5,33 @@ use std::str::FromStr;
 
 use serde_json::{Value, json};
 
-use crate::decision::{Claim, Seen};
+use crate::decision::{Claim, ObjectState};
 
-/// Annotation: the epoch of the primary that is named.
+/// Annotation: the epoch of the published primary.
 pub const EPOCH: &str = "regent.dev/epoch";
-/// Annotation: the pod that is named.
+/// Annotation: the pod of the published primary.
 pub const HOLDER: &str = "regent.dev/holder";
-/// Label: what the pod's server does.
+/// Label: the role of the pod's server.
 pub const ROLE: &str = "regent.dev/role";
-/// Label of every object that Regent keeps.
+/// The label of every object that Regent manages.
 const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// Selects one pod of a StatefulSet.
 const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 /// Name of the Service's port.
 const PORT_NAME: &str = "db";
 
-/// How clients are led to the primary.
+/// How clients are routed to the primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Repoint {
-    /// The Service has no selector; its EndpointSlice is written. One write, and nobody else's controller in between.
+    /// The Service has no selector, and the agent writes its EndpointSlice. This takes one write and no other controller.
     #[default]
     EndpointSlice,
     /// The Service's selector names the pod.
     ServiceSelector,
-    /// As `EndpointSlice`, and then the role labels of the new and the former primary's pods.
+    /// Like `EndpointSlice`, and also updates the role labels of the new and the former primary's pods.
     PodLabel,
 }
 
-/// The text names no way to repoint.
 #[derive(Debug, thiserror::Error)]
 #[error("unknown repoint method '{0}': use endpointSlice, serviceSelector or podLabel")]
 pub struct UnknownRepoint(String);
@@ -40,47 +39,38 @@ pub struct UnknownRepoint(String);
 /// The member's own pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pod {
-    /// Its name: the holder.
+    /// Published in the [`HOLDER`] annotation.
     pub name: String,
-    /// Its namespace.
     pub namespace: String,
-    /// Tells it from another pod of the same name.
+    /// Distinguishes pods of the same name.
     pub uid: String,
-    /// The machine; empty if not known.
+    /// The node's name. Empty if unknown.
     pub node: String,
     /// Its addresses, at most one of each family.
     pub addresses: Vec<IpAddr>,
 }
 
-/// Kind of an address, as slices have one each.
+/// An IP address family. Each EndpointSlice has exactly one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Family {
-    /// IPv4.
     V4,
-    /// IPv6.
     V6,
 }
 
-/// One object that names the primary.
+/// One object that points to the primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// `c-primary-v4` or `c-primary-v6`.
+    /// The EndpointSlice `c-primary-v4` or `c-primary-v6`, where `c` is the cluster name.
     Slice {
-        /// Name of the object.
         name: String,
-        /// The pod's address of its family.
+        /// The pod's address in the slice's family.
         address: IpAddr,
-        /// The port that clients are led to: the server's or the router's.
+        /// The port that clients are routed to: the server's or the router's.
         port: u16,
     },
-    /// `c-primary`.
-    Selector {
-        /// Name of the object.
-        name: String,
-    },
+    /// The Service `c-primary`.
+    Selector { name: String },
 }
-
-// === impl Repoint ===
 
 impl FromStr for Repoint {
     type Err = UnknownRepoint;
@@ -96,7 +86,7 @@ impl FromStr for Repoint {
 }
 
 impl Repoint {
-    /// The objects that this way writes for `cluster` and a member's pod.
+    /// The objects that this method writes for `cluster` and a member's pod.
     #[must_use]
     pub fn targets(self, cluster: &str, pod: &Pod, port: u16) -> Vec<Target> {
         if self == Self::ServiceSelector {
@@ -111,10 +101,7 @@ impl Repoint {
     }
 }
 
-// === impl Family ===
-
 impl Family {
-    /// Of an address.
     #[must_use]
     pub fn of(address: IpAddr) -> Self {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
@@ -128,10 +115,7 @@ impl Family {
     }
 }
 
-// === impl Target ===
-
 impl Target {
-    /// Name of the object.
     #[must_use]
     pub fn name(&self) -> &str {
         match self {
@@ -139,9 +123,9 @@ impl Target {
         }
     }
 
-    /// Kind and name, for people.
+    /// The kind and name, for messages.
     #[must_use]
-    pub fn words(&self) -> String {
+    pub fn describe(&self) -> String {
         match self {
             Self::Slice { name, .. } => format!("EndpointSlice {name}"),
             Self::Selector { name } => format!("Service {name}"),
@@ -157,36 +141,36 @@ impl Target {
         }
     }
 
-    /// What an object says.
+    /// Extracts the current state from `object`.
     #[must_use]
-    pub fn read(&self, object: &Value, pod: &Pod) -> Seen {
+    pub fn read(&self, object: &Value, pod: &Pod) -> ObjectState {
         let metadata = &object["metadata"];
         let annotation = |name: &str| metadata["annotations"][name].as_str().map(str::to_owned);
-        Seen {
+        ObjectState {
             ours: metadata["labels"][MANAGED_BY] == "regent",
             epoch: annotation(EPOCH),
             holder: annotation(HOLDER).unwrap_or_default(),
-            leads_here: self.leads_here(object, pod),
+            leads_here: self.routes_to(object, pod),
         }
     }
 
-    fn leads_here(&self, object: &Value, pod: &Pod) -> bool {
+    fn routes_to(&self, object: &Value, pod: &Pod) -> bool {
         match self {
             Self::Slice { address, port, .. } => {
-                let one = |list: &Value| list.as_array().is_some_and(|list| list.len() == 1);
+                let is_single = |list: &Value| list.as_array().is_some_and(|list| list.len() == 1);
                 let (endpoint, ports) = (&object["endpoints"][0], &object["ports"]);
-                let same_place = endpoint["addresses"] == json!([address.to_string()]) && ports[0]["port"] == *port;
+                let same_address = endpoint["addresses"] == json!([address.to_string()]) && ports[0]["port"] == *port;
                 let ready = endpoint["conditions"]["ready"] != false && endpoint["targetRef"]["uid"] == pod.uid;
-                one(&object["endpoints"]) && one(ports) && same_place && ready
+                is_single(&object["endpoints"]) && is_single(ports) && same_address && ready
             }
             Self::Selector { .. } => object["spec"]["selector"][POD_NAME] == pod.name,
         }
     }
 
-    /// The object as it leads to this member. Whatever else it says stays, its `resourceVersion` above all: the write is
-    /// refused if anybody wrote in between.
+    /// Returns `object` changed to point to this member. All other fields stay, including `resourceVersion`, so that the write
+    /// fails after a concurrent change.
     #[must_use]
-    pub fn written(&self, mut object: Value, claim: &Claim, pod: &Pod) -> Value {
+    pub fn desired(&self, mut object: Value, claim: &Claim, pod: &Pod) -> Value {
         object["metadata"]["annotations"][EPOCH] = json!(claim.epoch.0.to_string());
         object["metadata"]["annotations"][HOLDER] = json!(claim.holder);
         match self {
@@ -207,15 +191,14 @@ impl Target {
         object
     }
 
-    /// The pod that a slice names: name and uid.
+    /// The name and UID of the pod that a slice points to.
     #[must_use]
-    pub fn named(object: &Value) -> Option<(String, String)> {
+    pub fn endpoint_pod(object: &Value) -> Option<(String, String)> {
         let pod = &object["endpoints"][0]["targetRef"];
         Some((pod["name"].as_str()?.to_owned(), pod["uid"].as_str()?.to_owned()))
     }
 }
 
-/// Path of a pod.
 #[must_use]
 pub fn pod_path(namespace: &str, name: &str) -> String {
     format!("/api/v1/namespaces/{namespace}/pods/{name}")
@@ -247,8 +230,8 @@ mod tests {
         Repoint::EndpointSlice.targets("db", &pod(), 3306).remove(0)
     }
 
-    /// As the controller makes it, and as the API server shows it.
-    fn made() -> Value {
+    /// A slice that the controller has just created, as the API server returns it.
+    fn new_slice() -> Value {
         json!({
             "metadata": {
                 "name": "db-primary-v4", "resourceVersion": "100",
@@ -268,33 +251,33 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_reads_as_settled() {
+    fn written_object_is_up_to_date() {
         let (target, pod) = (slice(), pod());
-        let written = target.written(made(), &claim(3), &pod);
+        let written = target.desired(new_slice(), &claim(3), &pod);
         assert_eq!(decide(&target.read(&written, &pod), &claim(3)), Decision::Settled);
     }
 
     #[test]
-    fn a_write_keeps_what_is_not_ours_to_change() {
-        let (made, written) = (made(), slice().written(made(), &claim(3), &pod()));
+    fn write_preserves_unrelated_fields() {
+        let (original, written) = (new_slice(), slice().desired(new_slice(), &claim(3), &pod()));
         for key in ["name", "resourceVersion", "labels", "ownerReferences"] {
-            assert_eq!(written["metadata"][key], made["metadata"][key], "{key}");
+            assert_eq!(written["metadata"][key], original["metadata"][key], "{key}");
         }
-        assert_eq!(written["addressType"], made["addressType"]);
+        assert_eq!(written["addressType"], original["addressType"]);
     }
 
     #[test]
-    fn another_pod_with_our_address_is_not_us() {
+    fn endpoint_with_same_address_but_another_uid_does_not_match() {
         let (target, pod) = (slice(), pod());
-        let mut object = target.written(made(), &claim(3), &pod);
+        let mut object = target.desired(new_slice(), &claim(3), &pod);
         object["endpoints"][0]["targetRef"]["uid"] = json!("another");
         assert!(!target.read(&object, &pod).leads_here);
     }
 
     #[test]
-    fn a_second_endpoint_another_port_or_not_ready_is_not_settled() {
+    fn extra_endpoint_wrong_port_or_unready_endpoint_does_not_match() {
         let (target, pod) = (slice(), pod());
-        let good = target.written(made(), &claim(3), &pod);
+        let good = target.desired(new_slice(), &claim(3), &pod);
         let endpoint = good["endpoints"][0].clone();
         let mut changes = vec![good.clone(), good.clone(), good.clone(), good];
         changes[0]["endpoints"] = json!([endpoint, endpoint]);
@@ -308,9 +291,9 @@ mod tests {
 
     #[test]
     fn an_object_without_annotations_gets_them() {
-        let mut bare = made();
+        let mut bare = new_slice();
         bare["metadata"].as_object_mut().unwrap().remove("annotations");
-        let written = slice().written(bare, &claim(3), &pod());
+        let written = slice().desired(bare, &claim(3), &pod());
         assert_eq!(written["metadata"]["annotations"][EPOCH], "3");
     }
 
@@ -322,13 +305,13 @@ mod tests {
             "spec": { "clusterIP": "10.96.0.9", "selector": { "statefulset.kubernetes.io/pod-name": "db-0" } },
         });
         assert_eq!(decide(&target.read(&service, &pod()), &claim(1)), Decision::Write);
-        let written = target.written(service, &claim(1), &pod());
+        let written = target.desired(service, &claim(1), &pod());
         assert_eq!(written["spec"], json!({ "clusterIP": "10.96.0.9", "selector": { POD_NAME: "db-1" } }));
         assert_eq!(decide(&target.read(&written, &pod()), &claim(1)), Decision::Settled);
     }
 
     #[test]
-    fn an_unknown_way_to_repoint_is_refused_with_the_known_ones() {
+    fn unknown_repoint_method_error_lists_the_valid_ones() {
         let error = "label".parse::<Repoint>().unwrap_err().to_string();
         assert!(error.contains("'label'") && error.contains("serviceSelector"), "{error}");
     }

@@ -1,4 +1,4 @@
-//! Publisher, record and Events against a real API server.
+//! Tests the publisher, the bootstrap record and Events against a real Kubernetes API server.
 
 #[path = "support/server.rs"]
 mod support;
@@ -6,18 +6,17 @@ mod support;
 use std::time::Duration;
 
 use regent_core::Epoch;
-use regent_kube::{Founding, Happening, Repoint, Standing, claim};
+use regent_kube::{BootstrapClaim, PodEvent, PublishState, Repoint, claim};
 use serde_json::{Value, json};
 use support::agent::{Agent, pod};
-use support::proxy::{Proxy, Way};
-use support::{LIMIT, access, is_denied, server, until};
+use support::proxy::{Link, Proxy};
+use support::{TIMEOUT, is_denied, kube_client, server, wait_for};
 
-/// Makes something of an object.
-type Change = fn(&mut Value);
+type Mutation = fn(&mut Value);
 
 const LEASE: Duration = Duration::from_secs(60);
 
-/// Rules of the Role that the controller makes for agents of `db`; its own test keeps the files as they are.
+/// The rules of the Role that the controller creates for the agents of `db`. A controller test keeps these files current.
 fn rules(repoint: Repoint) -> Value {
     let role = match repoint {
         Repoint::EndpointSlice => include_str!("../../../charts/tests/roles/endpointSlice.json"),
@@ -29,82 +28,82 @@ fn rules(repoint: Repoint) -> Value {
 }
 
 #[tokio::test]
-async fn a_primary_takes_the_service_and_its_successor_takes_it_over() {
+async fn service_follows_each_new_primary() {
     let Some(server) = server().await else { return };
-    server.cluster().await;
+    server.create_cluster().await;
     let agents: Vec<Agent> =
         (0..2).map(|i| Agent::start(&server.config, pod(&server.namespace, i), Repoint::EndpointSlice)).collect();
     let mut times = Vec::new();
     for epoch in 1..=20 {
         let (new, old) = (&agents[usize::from(epoch % 2 == 0)], &agents[usize::from(epoch % 2 == 1)]);
-        new.stands(Standing::Coming(Epoch(epoch)));
-        old.stands(Standing::Other);
+        new.set_state(PublishState::Coming(Epoch(epoch)));
+        old.set_state(PublishState::Other);
         tokio::time::sleep(Duration::from_millis(50)).await;
-        new.serves(epoch, LEASE);
-        // No time when the write's answer came too late: the next look found the object named.
-        times.extend(new.published(epoch).await.took);
-        assert_eq!(server.named().await, (epoch.to_string(), new.pod.name.clone(), vec![new.pod.name.clone()]));
+        new.promote(epoch, LEASE);
+        // No latency is reported if the write's reply timed out and the next check found the object up to date.
+        times.extend(new.wait_published(epoch).await.took);
+        assert_eq!(server.slice_state().await, (epoch.to_string(), new.pod.name.clone(), vec![new.pod.name.clone()]));
     }
     times.sort();
-    let most = times.last().expect("one that was written in time");
-    println!("writable to published, n = {}: p50 {:?}, max {most:?}", times.len(), times[times.len() / 2]);
-    agents[0].figure_reaches("regent_published_epoch", None, 19.0).await;
-    assert_eq!(agents[0].figure("regent_published", None), None, "no primary, no figure");
-    assert_eq!(agents[1].figure("regent_published", None), Some(1.0));
+    let max = times.last().expect("one that was written in time");
+    println!("writable to published, n = {}: p50 {:?}, max {max:?}", times.len(), times[times.len() / 2]);
+    agents[0].wait_metric("regent_published_epoch", None, 19.0).await;
+    assert_eq!(agents[0].metric("regent_published", None), None, "no primary, no figure");
+    assert_eq!(agents[1].metric("regent_published", None), Some(1.0));
 }
 
 #[tokio::test]
-async fn of_two_agents_that_race_the_newer_epoch_stays() {
+async fn newer_epoch_wins_a_race_between_two_agents() {
     let Some(server) = server().await else { return };
-    server.cluster().await;
+    server.create_cluster().await;
     let agents: Vec<Agent> =
         (0..2).map(|i| Agent::start(&server.config, pod(&server.namespace, i), Repoint::EndpointSlice)).collect();
     for round in 0..20 {
         let (older, newer) = (2 * round + 1, 2 * round + 2);
-        // Each is told first in every second race.
+        // Alternate which agent goes first.
         if round % 2 == 0 {
-            agents[0].serves(older, LEASE);
-            agents[1].serves(newer, LEASE);
+            agents[0].promote(older, LEASE);
+            agents[1].promote(newer, LEASE);
         } else {
-            agents[1].serves(newer, LEASE);
-            agents[0].serves(older, LEASE);
+            agents[1].promote(newer, LEASE);
+            agents[0].promote(older, LEASE);
         }
-        agents[1].published(newer).await;
-        // Whatever the other one had under way has ended by then.
+        agents[1].wait_published(newer).await;
+        // Let the other agent's pending request finish.
         tokio::time::sleep(Duration::from_millis(200)).await;
-        assert_eq!(server.named().await, (newer.to_string(), "db-1".into(), vec!["db-1".into()]));
-        agents.iter().for_each(|agent| agent.stands(Standing::Other));
+        assert_eq!(server.slice_state().await, (newer.to_string(), "db-1".into(), vec!["db-1".into()]));
+        agents.iter().for_each(|agent| agent.set_state(PublishState::Other));
     }
-    let figure = |reason| agents[0].figure("regent_publish_errors_total", Some(reason)).unwrap_or(0.0);
-    println!("of 20 races: {} conflicts, gave up {} times", figure("conflict"), figure("newer_epoch"));
-    assert!(figure("newer_epoch") > 0.0, "no race was one");
+    let errors = |reason| agents[0].metric("regent_publish_errors_total", Some(reason)).unwrap_or(0.0);
+    println!("of 20 races: {} conflicts, gave up {} times", errors("conflict"), errors("newer_epoch"));
+    assert!(errors("newer_epoch") > 0.0, "no race was one");
 }
 
 #[tokio::test]
-async fn an_agent_that_wakes_up_after_a_freeze_does_not_take_the_service_back() {
+async fn agent_resuming_after_a_freeze_does_not_reclaim_the_service() {
     let Some(server) = server().await else { return };
-    server.cluster().await;
+    server.create_cluster().await;
     let old = Agent::start(&server.config, pod(&server.namespace, 0), Repoint::EndpointSlice);
     let new = Agent::start(&server.config, pod(&server.namespace, 1), Repoint::EndpointSlice);
-    let errors = |reason| old.figure("regent_publish_errors_total", reason).unwrap_or(0.0);
+    let errors = |reason| old.metric("regent_publish_errors_total", reason).unwrap_or(0.0);
     for round in 0..10 {
         let epoch = 7 + 2 * round;
-        let (all, given_up) = (errors(None), errors(Some("newer_epoch")));
-        // It has read the object in this epoch, and then stands still.
-        old.stands(Standing::Coming(Epoch(epoch)));
+        let (total, superseded) = (errors(None), errors(Some("newer_epoch")));
+        // The old primary reads the object in this epoch, and then freezes.
+        old.set_state(PublishState::Coming(Epoch(epoch)));
         tokio::time::sleep(Duration::from_millis(300)).await;
-        new.serves(epoch + 1, LEASE);
-        new.published(epoch + 1).await;
+        new.promote(epoch + 1, LEASE);
+        new.wait_published(epoch + 1).await;
         let before = server.slice().await;
-        // Its lease is over when it wakes: it does not even try.
-        old.serves(epoch, Duration::ZERO);
+        // It resumes with an expired lease, and attempts no write.
+        old.promote(epoch, Duration::ZERO);
         tokio::time::sleep(Duration::from_millis(300)).await;
-        assert_eq!(errors(None), all);
-        // A lease that it wrongly believes in: the write fails, and having read again it gives up.
-        old.serves(epoch, LEASE);
-        old.figure_reaches("regent_publish_errors_total", Some("newer_epoch"), given_up + 1.0).await;
+        assert_eq!(errors(None), total);
+        // If it wrongly considers its lease valid, the write conflicts. It then rereads the object and gives up.
+        old.promote(epoch, LEASE);
+        old.wait_metric("regent_publish_errors_total", Some("newer_epoch"), superseded + 1.0).await;
         assert_eq!(server.slice().await, before);
-        assert_eq!(old.figure("regent_published", None), Some(0.0));
+        assert_eq!(old.metric("regent_published", None), Some(0.0));
         if errors(Some("conflict")) == 1.0 {
             return;
         }
@@ -114,18 +113,18 @@ async fn an_agent_that_wakes_up_after_a_freeze_does_not_take_the_service_back() 
 }
 
 #[tokio::test]
-async fn the_api_server_itself_lets_the_epoch_only_grow() {
+async fn admission_policy_lets_the_epoch_only_increase() {
     let Some(server) = server().await else { return };
-    server.cluster().await;
+    server.create_cluster().await;
     let agent = Agent::start(&server.config, pod(&server.namespace, 0), Repoint::EndpointSlice);
-    agent.serves(9, LEASE);
-    agent.published(9).await;
-    server.policy().await;
-    agent.stands(Standing::Other);
-    let account = access(&server.account("agent", rules(Repoint::EndpointSlice)).await);
+    agent.promote(9, LEASE);
+    agent.wait_published(9).await;
+    server.install_policy().await;
+    agent.set_state(PublishState::Other);
+    let account = kube_client(&server.account("agent", rules(Repoint::EndpointSlice)).await);
     let path = server.slice_path();
-    until("the Role is in force", || async { account.get(&path).await.ok() }).await;
-    let changes: [(&str, bool, Change); 8] = [
+    wait_for("the Role is in force", || async { account.get(&path).await.ok() }).await;
+    let changes: [(&str, bool, Mutation); 8] = [
         ("an older epoch", false, |slice| slice["metadata"]["annotations"]["regent.dev/epoch"] = json!("8")),
         ("an older epoch, as text newer", false, |slice| slice["metadata"]["annotations"]["regent.dev/epoch"] = json!("10x")),
         ("another holder", false, |slice| slice["metadata"]["annotations"]["regent.dev/holder"] = json!("db-1")),
@@ -137,270 +136,269 @@ async fn the_api_server_itself_lets_the_epoch_only_grow() {
             slice["metadata"]["annotations"] = json!({ "regent.dev/epoch": "10", "regent.dev/holder": "db-1" });
         }),
     ];
-    for (what, allowed, change) in changes {
+    for (case, allowed, change) in changes {
         let mut slice = server.slice().await;
         change(&mut slice);
-        let result = account.put(&path, &slice, LIMIT).await;
-        assert!(if allowed { result.is_ok() } else { is_denied(&result) }, "{what}: {result:?}");
+        let result = account.put(&path, &slice, TIMEOUT).await;
+        assert!(if allowed { result.is_ok() } else { is_denied(&result) }, "{case}: {result:?}");
     }
 }
 
 #[tokio::test]
-async fn with_the_policy_in_force_the_publisher_works_as_before() {
+async fn publisher_works_under_the_admission_policy() {
     let Some(server) = server().await else { return };
-    server.cluster().await;
-    server.policy().await;
+    server.create_cluster().await;
+    server.install_policy().await;
     let config = server.account("agent", rules(Repoint::EndpointSlice)).await;
     let agents: Vec<Agent> = (0..2).map(|i| Agent::start(&config, pod(&server.namespace, i), Repoint::EndpointSlice)).collect();
     for epoch in [1, 2, 9, 10] {
         let agent = &agents[usize::from(epoch % 2 == 0)];
-        agent.serves(epoch, LEASE);
-        agent.published(epoch).await;
+        agent.promote(epoch, LEASE);
+        agent.wait_published(epoch).await;
     }
-    assert_eq!(server.named().await, ("10".into(), "db-1".into(), vec!["db-1".into()]));
+    assert_eq!(server.slice_state().await, ("10".into(), "db-1".into(), vec!["db-1".into()]));
 }
 
 #[tokio::test]
 async fn the_newest_epoch_is_published_when_the_api_server_is_back() {
     let Some(server) = server().await else { return };
-    server.cluster().await;
-    let proxy = Proxy::before(&server.config).await;
+    server.create_cluster().await;
+    let proxy = Proxy::start(&server.config).await;
     let agent = Agent::start(&proxy.config, pod(&server.namespace, 0), Repoint::EndpointSlice);
-    agent.serves(1, LEASE);
-    agent.published(1).await;
-    for (way, reason, epoch) in [(Way::Cut, "error", 3), (Way::Hangs, "timeout", 5)] {
-        proxy.set(way);
-        agent.serves(epoch - 1, LEASE);
-        agent.figure_reaches("regent_publish_errors_total", Some(reason), 1.0).await;
-        agent.serves(epoch, LEASE);
-        assert_eq!(server.named().await.0, (epoch - 2).to_string(), "nothing is written while it is away");
-        proxy.set(Way::Open);
-        let back = tokio::time::Instant::now();
-        agent.published(epoch).await;
-        println!("{way:?}: published {:?} after the API server was back", back.elapsed());
-        assert_eq!(server.named().await.0, epoch.to_string());
+    agent.promote(1, LEASE);
+    agent.wait_published(1).await;
+    for (link, reason, epoch) in [(Link::Closed, "error", 3), (Link::Hung, "timeout", 5)] {
+        proxy.set(link);
+        agent.promote(epoch - 1, LEASE);
+        agent.wait_metric("regent_publish_errors_total", Some(reason), 1.0).await;
+        agent.promote(epoch, LEASE);
+        assert_eq!(server.slice_state().await.0, (epoch - 2).to_string(), "nothing is written while it is away");
+        proxy.set(Link::Open);
+        let restored = tokio::time::Instant::now();
+        agent.wait_published(epoch).await;
+        println!("{link:?}: published {:?} after the API server was back", restored.elapsed());
+        assert_eq!(server.slice_state().await.0, epoch.to_string());
     }
 }
 
 #[tokio::test]
 async fn without_a_lease_nothing_is_published_when_the_api_server_is_back() {
     let Some(server) = server().await else { return };
-    server.cluster().await;
-    let proxy = Proxy::before(&server.config).await;
+    server.create_cluster().await;
+    let proxy = Proxy::start(&server.config).await;
     let agent = Agent::start(&proxy.config, pod(&server.namespace, 0), Repoint::EndpointSlice);
-    proxy.set(Way::Cut);
-    agent.serves(1, Duration::from_millis(500));
-    agent.figure_reaches("regent_publish_errors_total", Some("error"), 1.0).await;
+    proxy.set(Link::Closed);
+    agent.promote(1, Duration::from_millis(500));
+    agent.wait_metric("regent_publish_errors_total", Some("error"), 1.0).await;
     tokio::time::sleep(Duration::from_millis(600)).await;
-    proxy.set(Way::Open);
+    proxy.set(Link::Open);
     tokio::time::sleep(Duration::from_secs(3)).await;
-    assert_eq!(server.named().await, ("0".into(), String::new(), vec![]));
+    assert_eq!(server.slice_state().await, ("0".into(), String::new(), vec![]));
 }
 
 #[tokio::test]
-async fn an_endpoint_that_somebody_emptied_is_mended() {
+async fn emptied_endpoint_is_repaired() {
     let Some(server) = server().await else { return };
-    server.cluster().await;
+    server.create_cluster().await;
     let agent = Agent::start(&server.config, pod(&server.namespace, 0), Repoint::EndpointSlice);
-    agent.serves(1, LEASE);
-    agent.published(1).await;
+    agent.promote(1, LEASE);
+    agent.wait_published(1).await;
     let mut slice = server.slice().await;
     slice["endpoints"] = json!([]);
-    server.admin.put(&server.slice_path(), &slice, LIMIT).await.unwrap();
-    until("the endpoint is there again", || async { (server.named().await.2 == ["db-0"]).then_some(()) }).await;
+    server.admin.put(&server.slice_path(), &slice, TIMEOUT).await.unwrap();
+    wait_for("the endpoint is there again", || async { (server.slice_state().await.2 == ["db-0"]).then_some(()) }).await;
 }
 
 #[tokio::test]
-async fn somebody_elses_object_is_left_alone() {
+async fn foreign_object_is_not_modified() {
     let Some(server) = server().await else { return };
-    let before = server.make(&server.slices(), support::Server::made_slice("db-primary-v4", "somebody")).await;
+    let before = server.create(&server.slices_path(), support::Server::new_slice("db-primary-v4", "somebody")).await;
     let agent = Agent::start(&server.config, pod(&server.namespace, 0), Repoint::EndpointSlice);
-    agent.serves(1, LEASE);
-    agent.figure_reaches("regent_publish_errors_total", Some("unusable"), 1.0).await;
+    agent.promote(1, LEASE);
+    agent.wait_metric("regent_publish_errors_total", Some("unusable"), 1.0).await;
     assert_eq!(server.slice().await, before);
 }
 
 #[tokio::test]
-async fn the_services_selector_names_the_primarys_pod() {
+async fn service_selector_points_to_the_primary_pod() {
     let Some(server) = server().await else { return };
-    server.cluster().await;
+    server.create_cluster().await;
     let agents: Vec<Agent> =
         (0..2).map(|i| Agent::start(&server.config, pod(&server.namespace, i), Repoint::ServiceSelector)).collect();
     for epoch in [1, 2] {
         let agent = &agents[usize::from(epoch == 2)];
-        agent.serves(epoch, LEASE);
-        agent.published(epoch).await;
-        let service = server.admin.get(&server.core("services/db-primary")).await.unwrap();
+        agent.promote(epoch, LEASE);
+        agent.wait_published(epoch).await;
+        let service = server.admin.get(&server.core_path("services/db-primary")).await.unwrap();
         assert_eq!(service["spec"]["selector"], json!({ "statefulset.kubernetes.io/pod-name": agent.pod.name }));
     }
-    agents[0].serves(1, LEASE);
-    agents[0].figure_reaches("regent_publish_errors_total", Some("newer_epoch"), 1.0).await;
+    agents[0].promote(1, LEASE);
+    agents[0].wait_metric("regent_publish_errors_total", Some("newer_epoch"), 1.0).await;
 }
 
 #[tokio::test]
 async fn labels_follow_the_slice() {
     let Some(server) = server().await else { return };
-    server.cluster().await;
-    // A whole cluster has it by itself.
-    let _there = server.admin.post(&server.core("serviceaccounts"), &json!({ "metadata": { "name": "default" } })).await;
+    server.create_cluster().await;
+    // A full Kubernetes cluster creates this account automatically.
+    let _may_exist = server.admin.post(&server.core_path("serviceaccounts"), &json!({ "metadata": { "name": "default" } })).await;
     let mut agents = Vec::new();
     for number in 0..2 {
         let mut pod = pod(&server.namespace, number);
         let containers = json!([{ "name": "db", "image": "db" }]);
         let spec = json!({ "metadata": { "name": pod.name }, "spec": { "containers": containers, "automountServiceAccountToken": false } });
-        let pods = server.core("pods");
-        let made = until("the account is known", || async { server.admin.post(&pods, &spec).await.ok() }).await;
-        pod.uid = made["metadata"]["uid"].as_str().unwrap().to_owned();
+        let pods = server.core_path("pods");
+        let created = wait_for("the account is known", || async { server.admin.post(&pods, &spec).await.ok() }).await;
+        pod.uid = created["metadata"]["uid"].as_str().unwrap().to_owned();
         agents.push(Agent::start(&server.config, pod, Repoint::PodLabel));
     }
     let roles = || async {
         let mut roles = Vec::new();
         for number in 0..2 {
-            let pod = server.admin.get(&server.core(&format!("pods/db-{number}"))).await.unwrap();
+            let pod = server.admin.get(&server.core_path(&format!("pods/db-{number}"))).await.unwrap();
             roles.push(pod["metadata"]["labels"]["regent.dev/role"].as_str().unwrap_or("none").to_owned());
         }
         roles
     };
-    agents[0].serves(1, LEASE);
-    until("db-0 is labelled", || async { (roles().await == ["primary", "none"]).then_some(()) }).await;
-    agents[0].stands(Standing::Other);
-    agents[1].serves(2, LEASE);
-    until("db-1 is labelled, and db-0 no more", || async { (roles().await == ["replica", "primary"]).then_some(()) }).await;
+    agents[0].promote(1, LEASE);
+    wait_for("db-0 is labelled", || async { (roles().await == ["primary", "none"]).then_some(()) }).await;
+    agents[0].set_state(PublishState::Other);
+    agents[1].promote(2, LEASE);
+    wait_for("db-1 is labelled, and db-0 no more", || async { (roles().await == ["replica", "primary"]).then_some(()) }).await;
 
-    // The pod that the slice names was replaced by one of its name: that one has lost nothing.
+    // The slice names a pod that was replaced by one of the same name. The replacement must not be relabelled.
     let mut replaced = pod(&server.namespace, 1);
     replaced.uid = "before".to_owned();
     let replaced = Agent::start(&server.config, replaced, Repoint::PodLabel);
-    agents[1].stands(Standing::Other);
-    replaced.serves(3, LEASE);
-    until("the slice names it", || async { (server.named().await.0 == "3").then_some(()) }).await;
-    replaced.stands(Standing::Other);
-    agents[0].serves(4, LEASE);
-    until("db-0 is labelled", || async { (roles().await[0] == "primary").then_some(()) }).await;
+    agents[1].set_state(PublishState::Other);
+    replaced.promote(3, LEASE);
+    wait_for("the slice names it", || async { (server.slice_state().await.0 == "3").then_some(()) }).await;
+    replaced.set_state(PublishState::Other);
+    agents[0].promote(4, LEASE);
+    wait_for("db-0 is labelled", || async { (roles().await[0] == "primary").then_some(()) }).await;
 }
 
 #[tokio::test]
-async fn exactly_one_of_many_founds_and_recognises_its_claim() {
+async fn exactly_one_concurrent_bootstrap_claim_wins_and_is_repeatable() {
     let Some(server) = server().await else { return };
-    server.cluster().await;
+    server.create_cluster().await;
     let namespace = server.namespace.clone();
-    let clients: Vec<_> = (0..8).map(|_| std::sync::Arc::new(access(&server.config))).collect();
-    let ask = |number: usize| {
+    let clients: Vec<_> = (0..8).map(|_| std::sync::Arc::new(kube_client(&server.config))).collect();
+    let spawn_claim = |number: usize| {
         let (client, namespace) = (clients[number].clone(), namespace.clone());
-        tokio::spawn(async move { claim(&client, (&namespace, "db"), &format!("nonce-{number}"), &[], LIMIT).await.unwrap() })
+        tokio::spawn(async move { claim(&client, (&namespace, "db"), &format!("nonce-{number}"), &[], TIMEOUT).await.unwrap() })
     };
-    let mut founders = Vec::new();
-    for (number, asked) in (0..8).map(ask).collect::<Vec<_>>().into_iter().enumerate() {
-        if asked.await.unwrap() == Founding::Ours {
-            founders.push(number);
+    let mut winners = Vec::new();
+    for (number, task) in (0..8).map(spawn_claim).collect::<Vec<_>>().into_iter().enumerate() {
+        if task.await.unwrap() == BootstrapClaim::Ours {
+            winners.push(number);
         }
     }
-    assert_eq!(founders.len(), 1, "{founders:?}");
-    assert_eq!(ask(founders[0]).await.unwrap(), Founding::Ours);
-    assert_eq!(ask((founders[0] + 1) % 8).await.unwrap(), Founding::Taken);
+    assert_eq!(winners.len(), 1, "{winners:?}");
+    assert_eq!(spawn_claim(winners[0]).await.unwrap(), BootstrapClaim::Ours);
+    assert_eq!(spawn_claim((winners[0] + 1) % 8).await.unwrap(), BootstrapClaim::Taken);
 }
 
 #[tokio::test]
-async fn nobody_founds_where_a_primary_was_named_although_the_record_is_lost() {
+async fn lost_record_allows_no_bootstrap_once_a_primary_was_published() {
     let Some(server) = server().await else { return };
-    server.cluster().await;
+    server.create_cluster().await;
     let pod = pod(&server.namespace, 0);
     let paths: Vec<String> =
         Repoint::EndpointSlice.targets("db", &pod, 3306).iter().map(|target| target.path(&server.namespace)).collect();
     let agent = Agent::start(&server.config, pod, Repoint::EndpointSlice);
-    agent.serves(4, LEASE);
-    agent.published(4).await;
+    agent.promote(4, LEASE);
+    agent.wait_published(4).await;
     for nonce in ["nonce-1", "nonce-1", "nonce-2"] {
-        let asked = claim(&access(&server.config), (&server.namespace, "db"), nonce, &paths, LIMIT).await;
-        assert_eq!(asked.unwrap(), Founding::Taken, "{nonce}");
+        let outcome = claim(&kube_client(&server.config), (&server.namespace, "db"), nonce, &paths, TIMEOUT).await;
+        assert_eq!(outcome.unwrap(), BootstrapClaim::Taken, "{nonce}");
     }
 }
 
 #[tokio::test]
-async fn events_are_there_for_people_and_the_same_words_are_one() {
+async fn events_are_recorded_and_identical_ones_are_merged() {
     let Some(server) = server().await else { return };
     let agent = Agent::start(&server.config, pod(&server.namespace, 0), Repoint::EndpointSlice);
     for _ in 0..5 {
-        agent.record(Happening::warning("FailedOver", "Appoint", "primary was db-1, is db-0".into()));
+        agent.record(PodEvent::warning("FailedOver", "Appoint", "primary was db-1, is db-0".into()));
     }
-    agent.record(Happening::normal("SyncRestored", "Replicate", "ä".repeat(2000)));
-    agent.figure_reaches("regent_events_total", Some("ok"), 2.0).await;
+    agent.record(PodEvent::normal("SyncRestored", "Replicate", "ä".repeat(2000)));
+    agent.wait_metric("regent_events_total", Some("ok"), 2.0).await;
     let path = format!("/apis/events.k8s.io/v1/namespaces/{}/events", server.namespace);
     let events = server.admin.get(&path).await.unwrap()["items"].as_array().unwrap().clone();
-    let mut told: Vec<_> = events.iter().map(|event| (event["reason"].clone(), event["type"].clone())).collect();
-    told.sort_by_key(|(reason, _)| reason.to_string());
-    assert_eq!(told, [(json!("FailedOver"), json!("Warning")), (json!("SyncRestored"), json!("Normal"))]);
+    let mut recorded: Vec<_> = events.iter().map(|event| (event["reason"].clone(), event["type"].clone())).collect();
+    recorded.sort_by_key(|(reason, _)| reason.to_string());
+    assert_eq!(recorded, [(json!("FailedOver"), json!("Warning")), (json!("SyncRestored"), json!("Normal"))]);
     assert!(
         events.iter().all(|event| event["regarding"]["name"] == "db-0" && event["reportingController"] == "regent.dev/agent")
     );
 }
 
 #[tokio::test]
-async fn a_flood_of_events_is_held_back() {
+async fn event_flood_is_rate_limited() {
     let Some(server) = server().await else { return };
     let agent = Agent::start(&server.config, pod(&server.namespace, 0), Repoint::EndpointSlice);
     for number in 0..200 {
-        agent.record(Happening::normal("SyncRestored", "Replicate", format!("number {number}")));
+        agent.record(PodEvent::normal("SyncRestored", "Replicate", format!("number {number}")));
     }
-    agent.figure_reaches("regent_events_total", Some("ok"), 20.0).await;
-    until("the rest is counted", || async {
-        let figure = |name, label| agent.figure(name, label).unwrap_or(0.0);
-        (figure("regent_events_total", Some("ok")) + figure("regent_events_dropped_total", None) >= 200.0).then_some(())
+    agent.wait_metric("regent_events_total", Some("ok"), 20.0).await;
+    wait_for("the rest is counted", || async {
+        let metric = |name, label| agent.metric(name, label).unwrap_or(0.0);
+        (metric("regent_events_total", Some("ok")) + metric("regent_events_dropped_total", None) >= 200.0).then_some(())
     })
     .await;
-    assert!(agent.figure("regent_events_total", Some("ok")).unwrap() <= 22.0);
+    assert!(agent.metric("regent_events_total", Some("ok")).unwrap() <= 22.0);
 }
 
-/// Each verb of each Role is taken away in turn: what needs it is denied, everything else works.
+/// Removes each verb of each Role in turn, and checks that only the request that needs it is denied.
 #[tokio::test]
-async fn the_agents_rights_are_minimal_in_each_way_of_leading_clients() {
+async fn agent_permissions_are_minimal_for_each_repoint_method() {
     let Some(server) = server().await else { return };
-    server.cluster().await;
+    server.create_cluster().await;
     let mut number = 0;
     for repoint in [Repoint::EndpointSlice, Repoint::ServiceSelector, Repoint::PodLabel] {
-        let whole = rules(repoint);
-        let rights = rights(&whole);
-        for without in std::iter::once(None).chain(rights.iter().map(Some)) {
-            let mut rules = whole.clone();
-            if let Some(right) = without {
+        let all_rules = rules(repoint);
+        let grants = grants_of(&all_rules);
+        for without in std::iter::once(None).chain(grants.iter().map(Some)) {
+            let mut rules = all_rules.clone();
+            if let Some(grant) = without {
                 let rules = rules.as_array_mut().unwrap();
-                for rule in rules.iter_mut().filter(|rule| rule["resources"][0] == right.0) {
-                    rule["verbs"].as_array_mut().unwrap().retain(|verb| *verb != right.1);
+                for rule in rules.iter_mut().filter(|rule| rule["resources"][0] == grant.0) {
+                    rule["verbs"].as_array_mut().unwrap().retain(|verb| *verb != grant.1);
                 }
                 rules.retain(|rule| rule["verbs"] != json!([]));
             }
             number += 1;
-            let account = access(&server.account(&format!("agent-{number}"), rules).await);
-            let wanted: Vec<&Right> = without.into_iter().collect();
-            let what = format!("{repoint:?} without {without:?}: exactly that is denied");
-            until(&what, || async { (denied(&server, &account, &rights, number).await == wanted).then_some(()) }).await;
-            assert!(is_denied(&account.get(&server.core("secrets/db-regent")).await), "no Secret is readable");
-            assert!(is_denied(&account.get(&server.core("pods/db-0")).await), "no pod is readable");
+            let account = kube_client(&server.account(&format!("agent-{number}"), rules).await);
+            let expected: Vec<&Grant> = without.into_iter().collect();
+            let condition = format!("{repoint:?} without {without:?}: exactly that is denied");
+            wait_for(&condition, || async { (denied(&server, &account, &grants, number).await == expected).then_some(()) }).await;
+            assert!(is_denied(&account.get(&server.core_path("secrets/db-regent")).await), "no Secret is readable");
+            assert!(is_denied(&account.get(&server.core_path("pods/db-0")).await), "no pod is readable");
         }
     }
 }
 
 /// Resource and verb.
-type Right = (String, String);
+type Grant = (String, String);
 
-/// All that a Role grants.
-fn rights(rules: &Value) -> Vec<Right> {
+fn grants_of(rules: &Value) -> Vec<Grant> {
     let texts = |value: &Value| -> Vec<String> { serde_json::from_value(value.clone()).expect("texts") };
-    let of = |rule: &Value| {
+    let expand = |rule: &Value| {
         let resources = texts(&rule["resources"]);
         assert_eq!(resources.len(), 1);
         texts(&rule["verbs"]).into_iter().map(|verb| (resources[0].clone(), verb)).collect::<Vec<_>>()
     };
-    rules.as_array().expect("rules").iter().flat_map(of).collect()
+    rules.as_array().expect("rules").iter().flat_map(expand).collect()
 }
 
-/// Which of these rights an account does not have, seen by a request that needs it.
+/// The grants that `account` lacks. Each is probed with a request that needs it.
 async fn denied<'r>(
     server: &support::Server,
-    account: &regent_kube::Access,
-    rights: &'r [Right],
+    account: &regent_kube::KubeClient,
+    grants: &'r [Grant],
     number: usize,
-) -> Vec<&'r Right> {
+) -> Vec<&'r Grant> {
     let events = format!("/apis/events.k8s.io/v1/namespaces/{}/events", server.namespace);
     let name = format!("probe-{number}");
     let event = |name: &str| {
@@ -410,65 +408,65 @@ async fn denied<'r>(
             "action": "Appoint", "regarding": { "kind": "Pod", "namespace": server.namespace, "name": "db-0" },
         })
     };
-    // There already, unless this is the first look: to be patched.
-    let _there = server.admin.post(&events, &event(&name)).await;
+    // Creates the Event to patch. It already exists after the first call.
+    let _may_exist = server.admin.post(&events, &event(&name)).await;
     static NEXT: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
-    let fresh = format!("new-{}", NEXT.fetch_add(1, std::sync::atomic::Ordering::Relaxed));
+    let new_name = format!("new-{}", NEXT.fetch_add(1, std::sync::atomic::Ordering::Relaxed));
     let series = json!({ "series": { "count": 2, "lastObservedTime": "2026-01-01T00:00:01.000000Z" } });
     let mut denied = Vec::new();
-    for right in rights {
-        let path = match right.0.as_str() {
+    for grant in grants {
+        let path = match grant.0.as_str() {
             "endpointslices" => server.slice_path(),
-            "configmaps" => server.core("configmaps/db-regent"),
-            "services" => server.core("services/db-primary"),
+            "configmaps" => server.core_path("configmaps/db-regent"),
+            "services" => server.core_path("services/db-primary"),
             "statefulsets" => format!("/apis/apps/v1/namespaces/{}/statefulsets/db", server.namespace),
             _ => String::new(),
         };
-        let refused = match (right.0.as_str(), right.1.as_str()) {
-            ("events", "create") => is_denied(&account.post(&events, &event(&fresh)).await),
+        let refused = match (grant.0.as_str(), grant.1.as_str()) {
+            ("events", "create") => is_denied(&account.post(&events, &event(&new_name)).await),
             ("events", "patch") => is_denied(&account.patch(&format!("{events}/{name}"), &series).await),
-            ("pods", "patch") => is_denied(&account.patch(&server.core("pods/db-0"), &json!({})).await),
-            // OpenShift's own admission asks for it; here only the server's word can be had.
-            ("endpointslices/restricted", "create") => !may_restrict(server, account).await,
+            ("pods", "patch") => is_denied(&account.patch(&server.core_path("pods/db-0"), &json!({})).await),
+            // Only OpenShift's admission needs this, so use an access review instead of a real request.
+            ("endpointslices/restricted", "create") => !may_create_restricted(server, account).await,
             (_, "get") => is_denied(&account.get(&path).await),
             (_, "update") => {
                 let object = server.admin.get(&path).await.expect("the object");
-                is_denied(&account.put(&path, &object, LIMIT).await)
+                is_denied(&account.put(&path, &object, TIMEOUT).await)
             }
             other => panic!("no request is known that needs {other:?}: add one, or take the right away"),
         };
         if refused {
-            denied.push(right);
+            denied.push(grant);
         }
     }
     denied
 }
 
-async fn may_restrict(server: &support::Server, account: &regent_kube::Access) -> bool {
-    let wanted = json!({
+async fn may_create_restricted(server: &support::Server, account: &regent_kube::KubeClient) -> bool {
+    let attributes = json!({
         "namespace": server.namespace, "verb": "create", "group": "discovery.k8s.io", "resource": "endpointslices", "subresource": "restricted",
     });
     let review = json!({
-        "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview", "spec": { "resourceAttributes": wanted },
+        "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview", "spec": { "resourceAttributes": attributes },
     });
-    let answer = account.post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review).await;
-    answer.is_ok_and(|answer| answer["status"]["allowed"] == true)
+    let reply = account.post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review).await;
+    reply.is_ok_and(|reply| reply["status"]["allowed"] == true)
 }
 
 #[tokio::test]
-async fn a_pod_that_its_stateful_set_is_too_small_for_is_superfluous_and_its_agent_may_know() {
+async fn agent_detects_that_its_pod_was_scaled_down() {
     let Some(server) = server().await else { return };
-    let account = access(&server.account("agent", rules(Repoint::EndpointSlice)).await);
+    let account = kube_client(&server.account("agent", rules(Repoint::EndpointSlice)).await);
     let last = pod(&server.namespace, 2);
-    until("the Role is in force", || async { regent_kube::is_superfluous(&account, &last).await.ok() }).await;
-    assert_eq!(regent_kube::is_superfluous(&account, &last).await, Ok(false), "there is no set");
+    wait_for("the Role is in force", || async { regent_kube::is_scaled_down(&account, &last).await.ok() }).await;
+    assert_eq!(regent_kube::is_scaled_down(&account, &last).await, Ok(false), "there is no set");
     let template =
         json!({ "metadata": { "labels": { "a": "b" } }, "spec": { "containers": [{ "name": "x", "image": "none" }] } });
     let spec = json!({ "replicas": 3, "serviceName": "db", "selector": { "matchLabels": { "a": "b" } }, "template": template });
     let sets = format!("/apis/apps/v1/namespaces/{}/statefulsets", server.namespace);
-    server.make(&sets, json!({ "metadata": { "name": "db" }, "spec": spec })).await;
-    assert_eq!(regent_kube::is_superfluous(&account, &last).await, Ok(false));
+    server.create(&sets, json!({ "metadata": { "name": "db" }, "spec": spec })).await;
+    assert_eq!(regent_kube::is_scaled_down(&account, &last).await, Ok(false));
     server.admin.patch(&format!("{sets}/db"), &json!({ "spec": { "replicas": 1 } })).await.unwrap();
-    assert_eq!(regent_kube::is_superfluous(&account, &last).await, Ok(true));
-    assert_eq!(regent_kube::is_superfluous(&account, &pod(&server.namespace, 0)).await, Ok(false));
+    assert_eq!(regent_kube::is_scaled_down(&account, &last).await, Ok(true));
+    assert_eq!(regent_kube::is_scaled_down(&account, &pod(&server.namespace, 0)).await, Ok(false));
 }

@@ -12,7 +12,7 @@ pub const FORMAT: u8 = 15;
 pub struct Header {
     /// The event type.
     pub kind: u8,
-    /// The server that wrote the event first.
+    /// The ID of the server where the event originated.
     pub server: u32,
     /// The size of the event with its header. It is below [`HEADER`] only in a damaged log.
     pub length: u64,
@@ -21,7 +21,6 @@ pub struct Header {
 }
 
 impl Header {
-    /// Decodes a header.
     #[must_use]
     pub fn parse(bytes: &[u8; HEADER]) -> Self {
         let server = u32::from_le_bytes([bytes[5], bytes[6], bytes[7], bytes[8]]);

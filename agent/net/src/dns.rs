@@ -14,7 +14,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
 /// An answer is used without a new query for this long.
-const FRESH: Duration = Duration::from_secs(1);
+const FRESH_TTL: Duration = Duration::from_secs(1);
 /// How long a query may run before callers take an older answer.
 const STALE_WAIT: Duration = Duration::from_millis(100);
 /// An older address may belong to another pod by now.
@@ -34,21 +34,21 @@ pub struct DnsCache {
 
 #[derive(Clone, Debug, Default)]
 struct Entry {
-    last: Option<Known>,
+    last: Option<CachedAnswer>,
     /// The running query, and when it began.
     query: Option<(Instant, watch::Receiver<Option<Answer>>)>,
 }
 
 #[derive(Clone, Debug)]
-struct Known {
+struct CachedAnswer {
     addresses: Vec<IpAddr>,
-    /// For the next process. This one measures ages on the monotonic clock.
+    /// Saved for the next process. This process measures ages on the monotonic clock.
     resolved: SystemTime,
     stored: Instant,
     age_when_stored: Duration,
 }
 
-impl Known {
+impl CachedAnswer {
     fn age(&self) -> Duration {
         self.age_when_stored.saturating_add(self.stored.elapsed())
     }
@@ -58,10 +58,10 @@ impl DnsCache {
     /// Uses the system's resolver.
     #[must_use]
     pub fn new() -> Arc<Self> {
-        Self::with(|host| Box::pin(system_lookup(host)), FRESH)
+        Self::with_lookup(|host| Box::pin(system_lookup(host)), FRESH_TTL)
     }
 
-    fn with(lookup: Lookup, fresh: Duration) -> Arc<Self> {
+    fn with_lookup(lookup: Lookup, fresh: Duration) -> Arc<Self> {
         Arc::new(Self { lookup, fresh, hosts: Mutex::default(), changed: Notify::new() })
     }
 
@@ -73,7 +73,7 @@ impl DnsCache {
         self.resolve_with(address, self.fresh, EXPIRY).await
     }
 
-    /// Always asks DNS, and falls back to an answer of any age. The caller must authenticate whoever it connects to.
+    /// Always queries DNS, and falls back to an answer of any age. The caller must authenticate the peer.
     ///
     /// # Errors
     /// If the query fails and the host has never resolved.
@@ -85,14 +85,14 @@ impl DnsCache {
         if let Ok(literal) = address.parse() {
             return Ok(vec![literal]);
         }
-        let failed = |why: &str| io::Error::other(format!("resolve {address}: {why}"));
+        let failed = |reason: &str| io::Error::other(format!("resolve {address}: {reason}"));
         let (host, port) = split(address).ok_or_else(|| failed("expected HOST:PORT"))?;
         let Entry { last, query } = self.refresh(host, fresh);
         // Counted from the start of the query, so that a hung DNS server does not delay every connection.
-        let deadline = query.as_ref().map_or_else(Instant::now, |(began, _)| *began + STALE_WAIT);
+        let deadline = query.as_ref().map_or_else(Instant::now, |(started, _)| *started + STALE_WAIT);
         let answer = async { query?.1.wait_for(Option::is_some).await.ok()?.clone() };
         let found = match last.filter(|last| last.age() < expiry) {
-            None => answer.await.ok_or_else(|| failed("the DNS lookup was cancelled"))?.map_err(|why| failed(&why))?,
+            None => answer.await.ok_or_else(|| failed("the DNS lookup was cancelled"))?.map_err(|reason| failed(&reason))?,
             Some(last) if last.age() < fresh => last.addresses,
             Some(last) => timeout_at(deadline, answer).await.ok().flatten().and_then(Result::ok).unwrap_or(last.addresses),
         };
@@ -117,8 +117,8 @@ impl DnsCache {
     pub fn restore(&self, host: String, addresses: Vec<IpAddr>, resolved: SystemTime) {
         // If the clock was set back, the age is unknown.
         let age_when_stored = resolved.elapsed().unwrap_or(EXPIRY).max(self.fresh);
-        let known = Known { addresses, resolved, stored: Instant::now(), age_when_stored };
-        self.hosts().entry(host).or_default().last.get_or_insert(known);
+        let answer = CachedAnswer { addresses, resolved, stored: Instant::now(), age_when_stored };
+        self.hosts().entry(host).or_default().last.get_or_insert(answer);
     }
 
     /// Returns once a host has a new address. It serves a single waiter.
@@ -147,7 +147,7 @@ impl DnsCache {
                     self.changed.notify_one();
                 }
                 let (resolved, stored) = (SystemTime::now(), Instant::now());
-                entry.last = Some(Known { addresses, resolved, stored, age_when_stored: Duration::ZERO });
+                entry.last = Some(CachedAnswer { addresses, resolved, stored, age_when_stored: Duration::ZERO });
             }
         }
         waiters.send_replace(Some(answer));
@@ -188,7 +188,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_expired_answer_is_used_only_for_authenticated_peers() {
-        let cache = DnsCache::with(|_| Box::pin(async { Err("no DNS".to_owned()) }), FRESH);
+        let cache = DnsCache::with_lookup(|_| Box::pin(async { Err("no DNS".to_owned()) }), FRESH_TTL);
         cache.restore("db-1".to_owned(), vec![[10, 0, 0, 1].into()], SystemTime::now() - EXPIRY * 2);
         cache.resolve("db-1:5432").await.unwrap_err();
         assert_eq!(cache.resolve_peer("db-1:7001").await.unwrap()[0].to_string(), "10.0.0.1:7001");
@@ -196,14 +196,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_live_answer_replaces_a_restored_one() {
-        let cache = DnsCache::with(|_| Box::pin(async { Ok(vec![[10, 0, 0, 2].into()]) }), FRESH);
+        let cache = DnsCache::with_lookup(|_| Box::pin(async { Ok(vec![[10, 0, 0, 2].into()]) }), FRESH_TTL);
         cache.restore("db-1".to_owned(), vec![[10, 0, 0, 1].into()], SystemTime::now());
         assert_eq!(cache.resolve("db-1:5432").await.unwrap()[0].to_string(), "10.0.0.2:5432");
     }
 
     #[tokio::test]
     async fn every_port_of_a_known_host_resolves_after_the_dns_server_has_died() {
-        let cache = DnsCache::with(answers_once, Duration::ZERO);
+        let cache = DnsCache::with_lookup(answers_once, Duration::ZERO);
         cache.resolve("db-1:8008").await.unwrap();
         let again = || async { cache.resolve("db-1:5432").await.unwrap()[0].to_string() };
         assert_eq!(<[_; 3]>::from(tokio::join!(again(), again(), again())), ["10.0.0.1:5432"; 3]);

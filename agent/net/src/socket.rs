@@ -1,4 +1,4 @@
-//! Options of sockets: small delays, dead peers noticed, a reset on demand.
+//! Socket options for low latency, dead peer detection and connection resets.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -7,18 +7,17 @@ use std::time::Duration;
 use rustix::net::sockopt;
 use tokio::net::TcpStream;
 
-/// Idle time after which the kernel asks whether the peer still lives.
+/// The idle time before the first keepalive probe.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
-/// Time between two such questions.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
-/// Unanswered questions that end the connection.
+/// The connection is closed after this many unanswered probes.
 const KEEPALIVE_COUNT: u32 = 3;
-/// A peer that acknowledges nothing for this long is dead, ms. It also replaces the keepalive count.
+/// A peer that acknowledges nothing for this long is dead. It also overrides the keepalive count.
 ///
 /// Sessions must survive 30 s without a network. Retransmissions back off, so the first one after that can come at 51 s or later.
 const USER_TIMEOUT_MS: u32 = 60_000;
 
-/// Sets `stream` up for forwarding. A kernel that refuses one of these options still forwards.
+/// Configures `stream` for forwarding. Forwarding still works if the kernel refuses an option.
 pub fn prepare(stream: &TcpStream) {
     let result: io::Result<()> = (|| {
         stream.set_nodelay(true)?;
@@ -34,23 +33,23 @@ pub fn prepare(stream: &TcpStream) {
     }
 }
 
-/// Lifts the limit of [`prepare`] for data that nobody acknowledges, or sets it again; see [`crate::user_timeout`].
-pub(crate) fn be_patient(stream: impl AsFd, is_patient: bool) {
-    if let Err(error) = sockopt::set_tcp_user_timeout(stream, if is_patient { 0 } else { USER_TIMEOUT_MS }) {
+/// Suspends or restores the `TCP_USER_TIMEOUT` that [`prepare`] sets. See [`crate::user_timeout`].
+pub(crate) fn suspend_user_timeout(stream: impl AsFd, suspend: bool) {
+    if let Err(error) = sockopt::set_tcp_user_timeout(stream, if suspend { 0 } else { USER_TIMEOUT_MS }) {
         tracing::debug!(%error, "cannot change TCP_USER_TIMEOUT");
     }
 }
 
-/// Lets the kernel acknowledge what comes next without its usual 40 ms of waiting for an answer to go with it. Some drivers
-/// (sqlx) leave Nagle's algorithm on and send two packets in a row, as MySQL's login by TLS begins: the second one would wait
-/// for the acknowledgement of the first. The kernel forgets this with the next packet that is sent.
+/// Sets `TCP_QUICKACK`, which avoids the 40 ms delayed ACK. Some drivers (sqlx) leave Nagle's algorithm on and send two packets
+/// in a row at the start of MySQL's TLS login, so the second waits for the ACK of the first. The kernel clears the option when it
+/// sends the next packet.
 pub fn acknowledge_at_once(stream: impl AsFd) {
     if let Err(error) = sockopt::set_tcp_quickack(stream, true) {
         tracing::debug!(%error, "the client's first packets are acknowledged late");
     }
 }
 
-/// Ends `stream` by a reset instead of an orderly close: its peer must not take the end for a clean one.
+/// Closes `stream` with a TCP reset, so that the peer does not mistake it for a clean close.
 pub fn reset(stream: TcpStream) {
     mark_reset(&stream);
     drop(stream);
@@ -63,7 +62,7 @@ pub fn mark_reset(stream: &TcpStream) {
     }
 }
 
-/// Takes that back: what `stream` has not sent when it is closed still goes out.
+/// Undoes [`mark_reset`], so that unsent data is still delivered after the close.
 pub fn mark_orderly(stream: impl AsFd) {
     if let Err(error) = sockopt::set_socket_linger(stream, None) {
         tracing::debug!(%error, "linger not cleared: the peer may see a reset");

@@ -10,7 +10,7 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::SockRef;
 
-use crate::socket::be_patient;
+use crate::socket::suspend_user_timeout;
 
 /// How often [`UserTimeout::review`] must be called.
 pub const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
@@ -37,7 +37,7 @@ impl UserTimeout {
         }
     }
 
-    /// The last review.
+    /// Reviews the timeout for the last time.
     pub fn before_shutdown(&mut self, socket: impl AsFd) {
         self.review(socket);
         *self = Self::Final;
@@ -57,7 +57,7 @@ impl UserTimeout {
         // If the kernel cannot tell, keeping a dead session longer is better than dropping a live one.
         let suspend = has_unsent_data(&socket).unwrap_or(true);
         if suspend != (*self == Self::Suspended) {
-            be_patient(&socket, suspend);
+            suspend_user_timeout(&socket, suspend);
         }
         *self = if suspend { Self::Suspended } else { Self::Idle };
     }

@@ -28,7 +28,7 @@ pub async fn collect(config: &Config, me: MemberId, engine: Option<&dyn Database
 /// The warnings of `regent check`.
 pub fn warnings(config: &Config) -> anyhow::Result<Vec<String>> {
     let Some(database) = config.database.as_ref().filter(|_| !config.witness) else { return Ok(Vec::new()) };
-    let me = config.written_id().unwrap_or(MemberId(1));
+    let me = config.configured_id().unwrap_or(MemberId(1));
     // Without a supervisor, whatever listens on the server's port must not get Regent's password.
     let is_running = config.supervisor.as_ref().is_some_and(|supervisor| supervisor.socket.exists());
     let engine = make_engine(config, me)?.filter(|_| is_running);

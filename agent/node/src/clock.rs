@@ -2,21 +2,20 @@
 
 use std::time::Duration;
 
+pub use crate::compat::clock::*;
 use regent_core::Clocks;
 use rustix::time::{ClockId, clock_gettime};
 
-/// Both clocks now.
 pub fn now() -> Clocks {
     Clocks { boot: read(ClockId::Boottime), raw: read(ClockId::MonotonicRaw) }
 }
 
-/// Unix time, ms; for people only.
+/// Unix time in milliseconds. For reporting only.
 pub fn wall_ms() -> u64 {
     u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0)
 }
 
-/// The instant of a Unix time, ms.
-pub fn instant(ms: u64) -> Option<jiff::Timestamp> {
+pub fn from_unix_ms(ms: u64) -> Option<jiff::Timestamp> {
     jiff::Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok()
 }
 

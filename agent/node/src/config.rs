@@ -7,10 +7,10 @@
 mod backup;
 mod check;
 mod database;
+mod identity;
 pub mod ignored_files;
+mod move_in;
 mod notifications;
-mod outside;
-mod own;
 pub(crate) mod parse_error;
 mod passwords;
 pub mod source;
@@ -20,14 +20,15 @@ mod tests;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use crate::compat::config::*;
 pub use backup::{Backup, Method};
 pub use database::{ApplicationConfig, Database, OtherConfig, Supervisor};
+pub use move_in::{MoveIn, SiteConfig};
 pub use notifications::{NotificationFormat, NotificationTarget};
-pub use outside::{MoveIn, SiteConfig};
-pub use passwords::read_given;
+pub use passwords::read_user_password;
 use regent_access::Network;
 use regent_core::EngineKind;
-use regent_core::settings::FirstSettings;
+use regent_core::settings::InitialSettings;
 use regent_core::state::Tags;
 use regent_journal::watch::BackupPlan;
 use serde::Deserialize;
@@ -85,7 +86,7 @@ pub struct Config {
     pub token_needs_tls: bool,
     /// Initial [cluster settings](#cluster-settings). They are applied once, at bootstrap. Default: each setting's default.
     #[serde(default)]
-    pub settings: FirstSettings,
+    pub settings: InitialSettings,
     /// This member's tags, which replace those in `members` when the agent starts. `tags.nofailover` prevents promotion and even
     /// a restart as primary, except by `regentctl failover --allow-data-loss --to`. `tags.nosync` keeps the member out of the
     /// sync set. A higher `tags.priority` wins among equally advanced candidates. Default: `false`, `false`, `0`.
@@ -212,7 +213,6 @@ pub struct PeerConfig {
     pub(crate) tags: Tags,
 }
 
-/// Certificates.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(untagged, deny_unknown_fields, expecting = "`tls` has an unknown or missing key: set `ca`, `cert` and `key`")]
 pub enum TlsFiles {
@@ -241,31 +241,17 @@ pub enum TlsFiles {
     },
 }
 
-/// A settings file that cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// Not read.
     #[error("cannot read {path}: {source}")]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
-    /// Not understood.
+    Read { path: PathBuf, source: std::io::Error },
     #[error("{path}: {message}")]
-    Parse {
-        /// The file.
-        path: PathBuf,
-        /// Where and why.
-        message: String,
-    },
-    /// Understood, and impossible.
+    Parse { path: PathBuf, message: String },
+    /// The file was parsed, but failed validation.
     #[error("{path}: {message}")]
     Invalid {
-        /// The file.
         path: PathBuf,
-        /// What, and the remedy.
+        /// The problem and its remedy.
         message: String,
     },
 }
@@ -279,7 +265,7 @@ pub(crate) fn default_drain() -> u64 {
     4_000
 }
 
-/// So little that nobody notices it.
+/// Low enough to have no noticeable effect on the workload.
 pub(crate) fn default_verify_percent() -> f64 {
     2.0
 }
@@ -288,11 +274,9 @@ fn default_grace() -> u64 {
     30_000
 }
 
-// === impl Config ===
-
 impl Config {
-    /// How long a primary that is told to end waits for a successor.
-    pub fn hand_over_patience(&self) -> Duration {
+    /// How long a primary that is shutting down waits for a switchover.
+    pub fn switchover_timeout(&self) -> Duration {
         Duration::from_millis(self.grace_ms / 10 * 6)
     }
 
@@ -302,17 +286,17 @@ impl Config {
         own.or_else(|| self.sidecar_backups.clone())
     }
 
-    /// How long the server may take for an orderly stop. What is left of the grace is for the kill and the agent's own end.
-    pub fn stop_patience(&self) -> Duration {
+    /// Limits the server's clean shutdown. The rest of the grace period is for killing it and for the agent's own exit.
+    pub fn stop_timeout(&self) -> Duration {
         Duration::from_millis(self.grace_ms / 10 * 3)
     }
 
-    /// Where the agent and the archive process leave word for each other.
+    /// The directory through which the agent and the archiver exchange files.
     pub fn exchange(&self) -> &Path {
         self.exchange.as_deref().unwrap_or(&self.directory)
     }
 
-    /// Reads and checks a settings file.
+    /// Reads and validates a configuration file.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         Self::load_for_backups(path).map(Self::without_backup_server)
     }
@@ -320,12 +304,12 @@ impl Config {
     /// The same, but a backup host keeps `database` and `supervisor`, which describe its temporary servers.
     pub fn load_for_backups(path: &Path) -> Result<Self, ConfigError> {
         let mut config = Self::parse(path)?;
-        config.take_server_settings().map_err(|message| ConfigError::Invalid { path: path.to_owned(), message })?;
+        config.merge_settings_file().map_err(|message| ConfigError::Invalid { path: path.to_owned(), message })?;
         Ok(config)
     }
 
-    /// [`Config::load`] without the file of server settings, which may still have to be written.
-    pub fn load_alone(path: &Path) -> Result<Self, ConfigError> {
+    /// [`Config::load`] without `server_settings_file`, which may not exist yet.
+    pub fn load_unmerged(path: &Path) -> Result<Self, ConfigError> {
         Self::parse(path).map(Self::without_backup_server)
     }
 
@@ -336,8 +320,8 @@ impl Config {
     fn parse(path: &Path) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
         let config: Self = serde_saphyr::from_str(&text).map_err(|error| {
-            let line = error.location().and_then(|place| usize::try_from(place.line()).ok());
-            ConfigError::Parse { path: path.to_owned(), message: parse_error::words(&text, line, &error.to_string()) }
+            let line = error.location().and_then(|location| usize::try_from(location.line()).ok());
+            ConfigError::Parse { path: path.to_owned(), message: parse_error::explain(&text, line, &error.to_string()) }
         })?;
         config.check().map_err(|message| ConfigError::Invalid { path: path.to_owned(), message })?;
         Ok(config)

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+pub use crate::compat::disk_reserve::*;
 use regent_core::view::VolumeView;
 use regent_engine::{EngineError, Fault};
 use regent_sys::fs;
@@ -16,47 +17,45 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use tokio::time::sleep;
 
 const FILE: &str = "reserve";
-/// What the log and the records of some hours take, bytes.
+/// Bytes for a few hours of Raft log and record writes.
 const SIZE: u64 = 16 << 20;
-/// With less than this free, bytes, the next write may fail.
-const LEAST: u64 = 4 << 20;
-/// It is kept back only where this much is free, bytes.
-const PLENTY: u64 = 8 * SIZE;
-/// Between two looks.
-const LOOK: Duration = Duration::from_secs(60);
-/// For a volume to be enlarged before the server is started on it all the same.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// With fewer free bytes, the next write may fail.
+const MIN_FREE: u64 = 4 << 20;
+/// The reserve is allocated only if this many bytes are free.
+const ALLOCATE_ABOVE: u64 = 8 * SIZE;
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// How long the server's start waits for the volume to be expanded.
+const EXPANSION_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// When this process gave it back.
-static GIVEN: OnceLock<Instant> = OnceLock::new();
+static RELEASED_AT: OnceLock<Instant> = OnceLock::new();
 
-/// Before anything is written: gives the room back where there is no other.
-pub fn open(directory: &Path) {
-    if !free(directory).is_ok_and(|free| free < LEAST) || fs::remove_file(directory.join(FILE)).is_err() {
+/// Call this before the agent's first write.
+pub fn release_if_full(directory: &Path) {
+    if !free(directory).is_ok_and(|free| free < MIN_FREE) || fs::remove_file(directory.join(FILE)).is_err() {
         return;
     }
-    GIVEN.get_or_init(Instant::now);
+    RELEASED_AT.get_or_init(Instant::now);
     tracing::error!(directory = %directory.display(), "The volume is full, so the agent released its disk reserve. Expand the volume");
 }
 
-/// Keeps the room from then on, as soon as there is enough.
-pub async fn keep(directory: PathBuf) {
+/// Allocates the reserve whenever it is missing and enough space is free.
+pub async fn maintain(directory: PathBuf) {
     loop {
-        let place = directory.clone();
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || make(&place)).await {
+        let dir = directory.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || allocate(&dir)).await {
             tracing::debug!(%error, "Cannot reserve disk space on the agent's volume");
         }
-        sleep(LOOK).await;
+        sleep(CHECK_INTERVAL).await;
     }
 }
 
-/// Refuses the start of a server that would take what was given back. `volume` is that of its data.
+/// Delays the start of a server that would consume the released reserve. `volume` is its data volume.
 ///
 /// # Errors
-/// Not yet: the volume is as full as it was.
-pub fn spare(volume: Option<VolumeView>) -> Result<(), EngineError> {
+/// The volume is still full.
+pub fn check_start(volume: Option<VolumeView>) -> Result<(), EngineError> {
     let is_full = volume.is_none_or(|volume| volume.free_bytes < 2 * SIZE);
-    if !is_full || GIVEN.get().is_none_or(|given| given.elapsed() > PATIENCE) {
+    if !is_full || RELEASED_AT.get().is_none_or(|at| at.elapsed() > EXPANSION_TIMEOUT) {
         return Ok(());
     }
     let free = volume.map_or(0, |volume| volume.free_bytes >> 20);
@@ -64,21 +63,21 @@ pub fn spare(volume: Option<VolumeView>) -> Result<(), EngineError> {
     Err(EngineError::new("start", Fault::DiskFull, detail))
 }
 
-fn make(directory: &Path) -> io::Result<()> {
+fn allocate(directory: &Path) -> io::Result<()> {
     let path = directory.join(FILE);
-    // One that was interrupted holds nothing yet.
-    let is_made = fs::metadata(&path).is_ok_and(|made| made.len() == SIZE);
-    if is_made || free(directory)? < PLENTY {
+    // An interrupted allocation reserves nothing.
+    let exists = fs::metadata(&path).is_ok_and(|reserve| reserve.len() == SIZE);
+    if exists || free(directory)? < ALLOCATE_ABOVE {
         return Ok(());
     }
-    let made = fs::create(&path).and_then(|file| Ok(fallocate(&file, FallocateFlags::empty(), 0, SIZE)?));
-    if made.is_err() {
+    let reserve = fs::create(&path).and_then(|file| Ok(fallocate(&file, FallocateFlags::empty(), 0, SIZE)?));
+    if reserve.is_err() {
         fs::remove_file(&path)?;
     }
-    made
+    reserve
 }
 
-/// What is free on the volume of a directory, bytes.
+/// Free bytes on the volume of a directory.
 pub fn free(directory: &Path) -> io::Result<u64> {
     let volume = statvfs(directory)?;
     Ok(volume.f_bavail.saturating_mul(volume.f_frsize))
@@ -91,22 +90,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_room_is_taken_for_good_and_stays_while_there_is_more() {
+    fn reserve_is_allocated_and_kept_while_space_is_free() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join(FILE);
-        make(directory.path()).unwrap();
-        if free(directory.path()).unwrap() < PLENTY {
+        allocate(directory.path()).unwrap();
+        if free(directory.path()).unwrap() < ALLOCATE_ABOVE {
             assert!(!file.exists());
             return;
         }
-        let taken = fs::metadata(&file).unwrap().blocks() * 512;
-        assert!(taken >= SIZE, "{taken}");
-        open(directory.path());
-        assert!(file.exists() && GIVEN.get().is_none());
+        let allocated = fs::metadata(&file).unwrap().blocks() * 512;
+        assert!(allocated >= SIZE, "{allocated}");
+        release_if_full(directory.path());
+        assert!(file.exists() && RELEASED_AT.get().is_none());
     }
 
     #[test]
-    fn a_server_is_started_where_nothing_was_given_back() {
-        assert_eq!(spare(None), Ok(()));
+    fn start_is_allowed_if_the_reserve_was_not_released() {
+        assert_eq!(check_start(None), Ok(()));
     }
 }

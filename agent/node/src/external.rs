@@ -7,25 +7,24 @@ use std::path::Path;
 use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
-use lineage::LineFile;
-use regent_core::line::{Kin, Line};
-use regent_core::state::Beginnings;
+use lineage::LineageFile;
+use regent_core::lineage::{Lineage, LineageRelation};
+use regent_core::state::BranchPoints;
 use regent_core::{ClusterState, EngineKind, MemberId, ServerTls};
 use regent_engine::traits::DatabaseEngine;
-use regent_engine::{EngineError, Fault, Place};
-use site::{Now, Site};
+use regent_engine::{EngineError, Fault, SourceEndpoint};
+use site::{Site, SiteUpstream};
 
 use crate::config::MoveIn;
 
-/// What every member knows of it.
 pub struct ExternalPrimary {
-    place: Place,
+    endpoint: SourceEndpoint,
     address: String,
     pub site: Option<Site>,
-    /// People have named the CA of its server. Those of another site are known by what its agents tell else.
+    /// `move_in.ca_file` is set. Otherwise another site's servers are verified with certificates from its agents.
     has_ca: bool,
-    line: LineFile,
-    /// What a person should know once the cluster serves.
+    lineage: LineageFile,
+    /// Shown to operators once this cluster accepts writes.
     warning: RwLock<Option<String>>,
 }
 
@@ -36,110 +35,108 @@ pub fn split_address(address: &str) -> Result<(String, u16), EngineError> {
     parsed.ok_or_else(|| EngineError::new("find the primary's address", Fault::Refused, format!("'{address}' is not host:port")))
 }
 
-// === impl ExternalPrimary ===
-
 impl ExternalPrimary {
     fn read(move_in: &MoveIn, directory: &Path) -> Result<Self, String> {
-        let has_ca = move_in.anchors()?.is_some_and(|anchors| !anchors.trim().is_empty());
+        let has_ca = move_in.trust_anchors()?.is_some_and(|anchors| !anchors.trim().is_empty());
         let site = move_in.site.as_ref().map(Site::new).transpose().map_err(|error| format!("move_in.site: {error:#}"))?;
-        let (place, address, line) = (move_in.place()?, move_in.from.clone(), LineFile::open(directory));
-        Ok(Self { place, address, site, has_ca, line, warning: RwLock::default() })
+        let (endpoint, address, lineage) = (move_in.endpoint()?, move_in.from.clone(), LineageFile::open(directory));
+        Ok(Self { endpoint, address, site, has_ca, lineage, warning: RwLock::default() })
     }
 
-    /// The same once who serves at another site is known.
-    pub async fn find(move_in: &MoveIn, directory: &Path) -> Result<Self, String> {
-        let known = Self::read(move_in, directory)?;
-        if let Some(site) = &known.site {
-            site.look().await.map_err(|error| format!("{error:#}"))?;
-            site.ask_servers().await;
+    /// Reads the configuration, and looks up the other site's primary and certificates.
+    pub async fn discover(move_in: &MoveIn, directory: &Path) -> Result<Self, String> {
+        let external = Self::read(move_in, directory)?;
+        if let Some(site) = &external.site {
+            site.poll().await.map_err(|error| format!("{error:#}"))?;
+            site.refresh_trust().await;
         }
-        Ok(known)
+        Ok(external)
     }
 
-    /// None where its files cannot be read: they may have gone long after the take-over, and no database stands still for that.
+    /// Returns `None` if its files are unreadable. They may be deleted after the cutover, which must not stop the database.
     pub fn new(move_in: &MoveIn, directory: &Path) -> Option<Self> {
-        let unread = |why: &String| {
+        let warn = |why: &String| {
             tracing::warn!(
                 why,
                 "Cannot connect to the source server: correct this, or remove `move_in` from the configuration after the cutover"
             );
         };
-        Self::read(move_in, directory).inspect_err(unread).ok()
+        Self::read(move_in, directory).inspect_err(warn).ok()
     }
 
-    /// Where the writes go, `host:port`; empty while nobody takes them at the other site.
+    /// The external primary's `host:port`. Empty while the other site has no writable primary.
     pub fn address(&self) -> String {
         self.site.as_ref().map_or_else(|| self.address.clone(), |site| site.primary().unwrap_or_default())
     }
 
-    /// The same, with who may administer it.
-    pub fn place(&self) -> Option<Place> {
-        if self.site.is_none() { Some(self.place.clone()) } else { self.place_at(&self.address()) }
+    /// Its address with the administrative login.
+    pub fn endpoint(&self) -> Option<SourceEndpoint> {
+        if self.site.is_none() { Some(self.endpoint.clone()) } else { self.endpoint_at(&self.address()) }
     }
 
-    fn place_at(&self, address: &str) -> Option<Place> {
+    fn endpoint_at(&self, address: &str) -> Option<SourceEndpoint> {
         let (host, port) = split_address(address).ok()?;
-        Some(Place { host, port, ..self.place.clone() })
+        Some(SourceEndpoint { host, port, ..self.endpoint.clone() })
     }
 
-    /// The same for who connects: the engine knows by what that server is verified.
+    /// The endpoint to connect to. Also gives the engine the certificates that verify that server.
     ///
     /// # Errors
-    /// Nobody takes writes at the other site, or nobody there says by what its server is verified.
-    pub fn reach(&self, engine: &dyn DatabaseEngine) -> Result<Place, EngineError> {
-        self.reach_at(engine, &self.address())
+    /// The other site has no writable primary, or has published no certificate for it.
+    pub fn trusted_endpoint(&self, engine: &dyn DatabaseEngine) -> Result<SourceEndpoint, EngineError> {
+        self.trusted_endpoint_at(engine, &self.address())
     }
 
-    /// The same for any server of the other site's.
-    pub fn reach_at(&self, engine: &dyn DatabaseEngine, address: &str) -> Result<Place, EngineError> {
-        let nobody = || {
-            let why = "the other site has no writable primary: run `regentctl list` there";
-            EngineError::new("find the source server", Fault::Refused, why)
+    /// The same for any server of the other site.
+    pub fn trusted_endpoint_at(&self, engine: &dyn DatabaseEngine, address: &str) -> Result<SourceEndpoint, EngineError> {
+        let no_primary = || {
+            let reason = "the other site has no writable primary: run `regentctl list` there";
+            EngineError::new("find the source server", Fault::Refused, reason)
         };
-        let known = if self.site.is_none() { self.place() } else { self.place_at(address) };
-        let place = known.ok_or_else(nobody)?;
-        self.vouch(engine, address)?;
-        Ok(place)
+        let found = if self.site.is_none() { self.endpoint() } else { self.endpoint_at(address) };
+        let endpoint = found.ok_or_else(no_primary)?;
+        self.trust_server(engine, address)?;
+        Ok(endpoint)
     }
 
-    /// Has the engine know by what the server at this address is verified.
-    fn vouch(&self, engine: &dyn DatabaseEngine, address: &str) -> Result<(), EngineError> {
+    /// Gives the engine the certificates that verify the server at `address`.
+    fn trust_server(&self, engine: &dyn DatabaseEngine, address: &str) -> Result<(), EngineError> {
         let Some(site) = self.site.as_ref().filter(|_| !self.has_ca) else { return Ok(()) };
-        let refused = |why: String| EngineError::new("verify the other site's server", Fault::Refused, why);
-        engine.wire().learn_site(site.trust(address).map_err(refused)?);
+        let refused = |reason: String| EngineError::new("verify the other site's server", Fault::Refused, reason);
+        engine.wire().set_site(site.trust(address).map_err(refused)?);
         Ok(())
     }
 
-    /// The same for the one that members receive from, and for the own server.
-    pub fn meet(&self, engine: &dyn DatabaseEngine) -> Result<(), EngineError> {
+    /// Makes both the engine and the local server trust the upstream server.
+    pub fn trust_upstream(&self, engine: &dyn DatabaseEngine) -> Result<(), EngineError> {
         let Some(source) = self.source() else { return Ok(()) };
-        self.vouch(engine, &source)?;
+        self.trust_server(engine, &source)?;
         let Some(site) = self.site.as_ref().filter(|_| !self.has_ca) else { return Ok(()) };
-        let refused = |why: String| EngineError::new("verify the other site's server", Fault::Refused, why);
-        let told = match engine.kind() {
-            EngineKind::Mysql => site.trust_alone(&source),
+        let refused = |reason: String| EngineError::new("verify the other site's server", Fault::Refused, reason);
+        let tls = match engine.kind() {
+            EngineKind::Mysql => site.trust_one(&source),
             EngineKind::Mariadb | EngineKind::Postgres => site.trust(&source),
         };
-        engine.wire().learn(MemberId::OUTSIDE, Some(told.map_err(refused)?));
+        engine.wire().set_peer(MemberId::SOURCE, Some(tls.map_err(refused)?));
         Ok(())
     }
 
-    /// Whether people have named what verifies its servers.
+    /// Whether the user has configured a CA for its servers.
     pub fn has_ca(&self) -> bool {
         self.has_ca
     }
 
-    /// Whether it is a whole cluster.
+    /// Whether it is another Regent cluster rather than a single server.
     pub fn is_site(&self) -> bool {
         self.site.is_some()
     }
 
-    /// Why the other site would not be taken over from now, by its own word.
-    pub async fn refusal(&self, heir: &str) -> Option<String> {
-        self.site.as_ref()?.refusal(heir).await
+    /// Why the other site would refuse a cutover now.
+    pub async fn cutover_refusal(&self, successor: &str) -> Option<String> {
+        self.site.as_ref()?.demote_refusal(successor).await
     }
 
-    /// From whom members receive.
+    /// The `host:port` that members replicate from.
     pub fn source(&self) -> Option<String> {
         match &self.site {
             Some(site) => site.source(),
@@ -147,82 +144,81 @@ impl ExternalPrimary {
         }
     }
 
-    /// Whether the own server is to receive from another one by now, or its data are to be compared again.
-    pub fn has_moved(&self) -> bool {
-        self.site.as_ref().is_some_and(Site::has_moved)
+    /// Whether the local server must switch its upstream, or compare its data again.
+    pub fn upstream_changed(&self) -> bool {
+        self.site.as_ref().is_some_and(Site::upstream_changed)
     }
 
-    /// Whether the own server receives what there is by now.
+    /// Whether the local server replicates from the current upstream.
     pub fn is_followed(&self) -> bool {
         self.site.as_ref().is_none_or(Site::is_followed)
     }
 
-    /// See [`Site::is_joined`].
-    pub fn is_joined(&self) -> bool {
-        self.site.as_ref().is_none_or(Site::is_joined)
+    /// See [`Site::is_continuous`].
+    pub fn is_continuous(&self) -> bool {
+        self.site.as_ref().is_none_or(Site::is_continuous)
     }
 
-    /// See [`Site::beginnings`].
-    pub async fn beginnings(&self) -> Option<Beginnings> {
-        self.site.as_ref()?.beginnings().await
+    /// See [`Site::branch_points`].
+    pub async fn branch_points(&self) -> Option<BranchPoints> {
+        self.site.as_ref()?.branch_points().await
     }
 
-    /// What members receive of the other site.
-    pub fn now(&self) -> Now {
-        self.site.as_ref().map(Site::now).unwrap_or_default()
+    pub fn upstream(&self) -> SiteUpstream {
+        self.site.as_ref().map(Site::upstream).unwrap_or_default()
     }
 
-    /// The own server, of the cluster `own`, receives that.
-    pub async fn follows(&self, now: Now, own: &ClusterState) {
+    /// Records that the local server now replicates from `upstream`. `own` is this cluster's state.
+    pub async fn set_followed(&self, upstream: SiteUpstream, own: &ClusterState) {
         let Some(site) = &self.site else { return };
-        if let Some(line) = now.line() {
-            self.line.keep(Some(line.at(own))).await;
+        if let Some(lineage) = upstream.lineage() {
+            self.lineage.save(Some(lineage.in_cluster(own))).await;
         }
-        site.follows(now);
+        site.set_followed(upstream);
     }
 
-    /// Whose data of the other site this member holds, where that is known.
-    pub fn line(&self) -> Option<Line> {
-        self.line.held()
+    /// The lineage of the data that this member has replicated from the other site, if known.
+    pub fn lineage(&self) -> Option<Lineage> {
+        self.lineage.get()
     }
 
-    /// Whose it would receive.
-    pub fn line_there(&self, own: &ClusterState) -> Option<Line> {
-        self.site.as_ref()?.line().map(|line| line.at(own))
+    /// The lineage that it would receive now.
+    pub fn remote_lineage(&self, own: &ClusterState) -> Option<Lineage> {
+        self.site.as_ref()?.lineage().map(|lineage| lineage.in_cluster(own))
     }
 
-    /// What the data of this member are to those.
-    pub fn kin(&self, own: &ClusterState) -> Kin {
-        self.line().zip(self.line_there(own)).map_or(Kin::Near, |(held, now)| held.kin(&now))
+    /// How the local lineage relates to the remote one.
+    pub fn lineage_relation(&self, own: &ClusterState) -> LineageRelation {
+        self.lineage().zip(self.remote_lineage(own)).map_or(LineageRelation::Near, |(local, remote)| local.relation_to(&remote))
     }
 
-    /// Whether a copy of the other site's may take the place of what this member holds, without a person's word.
+    /// Whether a clone of the other site may replace this member's data without an operator's confirmation.
     pub fn may_replace(&self, own: &ClusterState) -> bool {
-        self.site.as_ref().is_none_or(|site| site.observed(self.line()).may_replace(own))
+        self.site.as_ref().is_none_or(|site| site.observed(self.lineage()).may_replace(own))
     }
 
-    /// It has been copied; or a person says that whatever the other site has is to count.
-    pub async fn keep_line(&self, line: Option<Line>) {
-        self.line.keep(line).await;
+    /// Called after a reclone, or when an operator accepts whatever data the other site has.
+    pub async fn save_lineage(&self, lineage: Option<Lineage>) {
+        self.lineage.save(lineage).await;
     }
 
-    /// See [`Site::lacks`].
-    pub fn lacks(&self, lacks: bool) -> Duration {
-        self.site.as_ref().map_or(Duration::ZERO, |site| site.lacks(lacks))
+    /// See [`Site::track_behind`].
+    pub fn track_behind(&self, is_behind: bool) -> Duration {
+        self.site.as_ref().map_or(Duration::ZERO, |site| site.track_behind(is_behind))
     }
 
-    /// Has the member's own server know by what that one is verified. Where that cannot be read, there is no [`ExternalPrimary`], and nobody connects.
-    pub(crate) fn introduce(engine: &dyn DatabaseEngine, move_in: &MoveIn) {
-        let anchors = move_in.anchors().ok().flatten();
+    /// Makes the local server trust the configured CA. If that is unreadable, there is no [`ExternalPrimary`] and no connection.
+    pub(crate) fn trust_configured_ca(engine: &dyn DatabaseEngine, move_in: &MoveIn) {
+        let anchors = move_in.trust_anchors().ok().flatten();
         if move_in.site.is_some() && anchors.as_ref().is_none_or(|anchors| anchors.trim().is_empty()) {
-            // The agents there tell.
+            // The other site's agents supply the certificates.
             return;
         }
         let tls = anchors.map(|anchors| {
             let named = !anchors.is_empty();
             ServerTls { known: true, speaks: true, named, anchors, ..ServerTls::default() }
         });
-        engine.wire().learn(MemberId::OUTSIDE, tls);
+        engine.wire().set_peer(MemberId::SOURCE, tls);
     }
 
     pub fn warnings(&self) -> Option<String> {

@@ -6,6 +6,7 @@
 pub mod address_rules;
 pub mod boot;
 pub mod clock;
+mod compat;
 #[allow(clippy::disallowed_methods, reason = "the administrator controls the configuration and the files that it names")]
 pub mod config;
 pub mod disk_reserve;

@@ -26,7 +26,6 @@ pub enum LogFormat {
     Json,
 }
 
-/// Begins to log.
 pub fn start(format: LogFormat) -> LogControl {
     let (filter, control) = filter(&std::env::var("RUST_LOG").unwrap_or_else(|_| "info".to_owned()));
     let lines = fmt::layer().with_writer(io::stderr.and(|| Recent));
@@ -59,10 +58,10 @@ impl Write for Recent {
     }
 }
 
-/// What is logged, and the way to change it. openraft tells every message at `info`; what matters of it is in our own lines.
-fn filter(wanted: &str) -> (reload::Layer<EnvFilter, Registry>, LogControl) {
-    let quiet = |wanted: &str| format!("openraft=warn,{wanted}");
-    let (filter, handle) = reload::Layer::new(EnvFilter::new(quiet(wanted)));
+/// The log filter and its reload handle. openraft logs every message at `info`, and Regent logs the relevant ones itself.
+fn filter(directives: &str) -> (reload::Layer<EnvFilter, Registry>, LogControl) {
+    let quiet = |directives: &str| format!("openraft=warn,{directives}");
+    let (filter, handle) = reload::Layer::new(EnvFilter::new(quiet(directives)));
     let control = move |text: &str| {
         let filter = EnvFilter::try_new(quiet(text)).map_err(|error| error.to_string())?;
         handle.reload(filter).map_err(|error| error.to_string())
@@ -77,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn openraft_stays_quiet_when_more_is_logged() {
+    fn openraft_stays_at_warn_when_the_level_is_raised() {
         let (filter, control) = filter("info");
         tracing::subscriber::with_default(tracing_subscriber::registry().with(filter), || {
             assert!(!enabled!(target: "regent", Level::DEBUG));

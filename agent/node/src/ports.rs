@@ -10,20 +10,19 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::sync::{Mutex, PoisonError};
 
+pub use crate::compat::ports::*;
 use tokio::net::TcpSocket;
 
-static KEPT: Mutex<BTreeMap<u16, Port>> = Mutex::new(BTreeMap::new());
+static RESERVED: Mutex<BTreeMap<u16, Port>> = Mutex::new(BTreeMap::new());
 
-/// A port that no outgoing connection gets, from any address, until this is dropped.
+/// A reserved port. No outgoing connection from any address gets it until this is dropped.
 pub struct Port {
     pub number: u16,
     _bound: TcpSocket,
 }
 
-// === impl Port ===
-
 impl Port {
-    /// One that is free on 127.0.0.1.
+    /// Reserves a free port on 127.0.0.1.
     pub fn any() -> io::Result<Self> {
         Self::bind(0)
     }
@@ -36,14 +35,14 @@ impl Port {
     }
 }
 
-/// Keeps the ports of the member's own server until the process ends; 0 is none. One that is in use is left out: ask again when the server
-/// has ended. If somebody else has it, the server says so at its start.
-pub fn keep(numbers: [u16; 2]) {
-    let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
+/// Reserves the local server's ports until the process ends. Skips 0 and ports in use, so call it again after the server exits.
+/// If another process holds a port, the server reports that at startup.
+pub fn reserve(numbers: [u16; 2]) {
+    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
     for number in numbers.into_iter().filter(|number| *number != 0) {
-        if let Entry::Vacant(place) = kept.entry(number) {
+        if let Entry::Vacant(entry) = reserved.entry(number) {
             match Port::bind(number) {
-                Ok(port) => _ = place.insert(port),
+                Ok(port) => _ = entry.insert(port),
                 Err(error) => tracing::debug!(number, %error, "Cannot reserve a port for the server"),
             }
         }
@@ -56,15 +55,15 @@ mod tests {
 
     use super::*;
 
-    /// Some twenty times through all ports of outgoing connections.
-    const KNOCKS: usize = 60_000;
+    /// Enough to cycle through all ephemeral ports about twenty times.
+    const ATTEMPTS: usize = 60_000;
 
     #[test]
-    fn a_server_gets_its_port_however_often_somebody_knocked_there() {
-        // Outgoing connections get the even ones.
+    fn reserved_port_stays_available_despite_many_probes() {
+        // Outgoing connections get even port numbers.
         let port = (33_062..34_000).step_by(2).find_map(|number| Port::bind(number).ok()).expect("a free port");
         let address = (Ipv4Addr::LOCALHOST, port.number);
-        assert_eq!((0..KNOCKS).find(|_| TcpStream::connect(address).is_ok()), None, "a knock was connected to itself");
+        assert_eq!((0..ATTEMPTS).find(|_| TcpStream::connect(address).is_ok()), None, "a knock was connected to itself");
         let _server = TcpListener::bind(address).expect("the server listens");
         TcpStream::connect(address).expect("it is reached");
     }

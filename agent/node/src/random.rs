@@ -4,14 +4,12 @@ use std::io::Read;
 
 use regent_sys::fs;
 
-/// A random UUID.
 pub fn uuid() -> String {
     let bytes = bytes::<16>();
     let hex = hex::encode(bytes);
     format!("{}-{}-4{}-8{}-{}", &hex[..8], &hex[8..12], &hex[13..16], &hex[17..20], &hex[20..32])
 }
 
-/// A random number.
 pub fn number() -> u64 {
     u64::from_le_bytes(bytes())
 }

@@ -17,14 +17,14 @@ pub fn check(config: &Config) -> anyhow::Result<()> {
     regent_consensus::tls::install_provider();
     check_engine(config)?;
     if !matches!(config.tls, TlsFiles::Development { .. }) {
-        load_tls(config, config.written_id())?;
+        load_tls(config, config.configured_id())?;
     }
     Ok(())
 }
 
-/// The same, but for the certificates.
+/// Like [`check`], without the certificates.
 pub fn check_engine(config: &Config) -> anyhow::Result<()> {
-    make_engine(config, config.written_id().unwrap_or(MemberId(1))).map(drop)
+    make_engine(config, config.configured_id().unwrap_or(MemberId(1))).map(drop)
 }
 
 /// Reads the files of named tokens and notifications. The agent starts without them, so only `regent check` does this.
@@ -32,26 +32,25 @@ pub fn check_optional_files(config: &Config) -> anyhow::Result<()> {
     if let Some(file) = &config.named_tokens_file {
         let text = fs::read_to_string(file).map_err(|error| error.to_string());
         text.and_then(|text| regent_access::NamedToken::parse_all(&text))
-            .map_err(|why| anyhow!("named_tokens_file: {}: {why}", file.display()))?;
+            .map_err(|error| anyhow!("named_tokens_file: {}: {error}", file.display()))?;
     }
     for target in &config.notifications {
-        target.url().and_then(|_| target.key()).map_err(|why| anyhow!("notifications: {}: {why}", target.name))?;
+        target.url().and_then(|_| target.key()).map_err(|error| anyhow!("notifications: {}: {error}", target.name))?;
         regent_archive::system_trust(target.ca_file.as_deref())?;
     }
     Ok(())
 }
 
-/// The engine of the member's own server.
+/// The engine of the member's own server, if it has one.
 pub fn make_engine(config: &Config, me: MemberId) -> anyhow::Result<Option<Arc<dyn DatabaseEngine>>> {
     let Some(engine) = config.engine_config(me).map_err(|message| anyhow!(message))? else { return Ok(None) };
     let engine = engine_of(config.engine, engine)?;
-    if let Some(move_in) = &config.move_in {
-        ExternalPrimary::introduce(&*engine, move_in);
+    if let Some(source) = &config.move_in {
+        ExternalPrimary::trust_configured_ca(&*engine, source);
     }
     Ok(Some(engine))
 }
 
-/// The engine of a server that is described by `config`.
 pub fn engine_of(kind: EngineKind, config: regent_engine::Config) -> anyhow::Result<Arc<dyn DatabaseEngine>> {
     Ok(match kind {
         EngineKind::Mysql => Arc::new(Mysql::new(config)?),
@@ -60,7 +59,7 @@ pub fn engine_of(kind: EngineKind, config: regent_engine::Config) -> anyhow::Res
     })
 }
 
-/// The certificate of member `id`; of a newcomer where it has none yet.
+/// Loads or issues the certificate of member `id`, or of a joining member that has no ID yet.
 pub fn load_tls(config: &Config, id: Option<MemberId>) -> anyhow::Result<Tls> {
     let holder = id.map_or(Holder::Newcomer, Holder::Member);
     Ok(match &config.tls {
@@ -68,12 +67,12 @@ pub fn load_tls(config: &Config, id: Option<MemberId>) -> anyhow::Result<Tls> {
         TlsFiles::Authority { ca, ca_key } => Tls::issue(ca, ca_key, &config.cluster, holder)?,
         TlsFiles::Development { development } => {
             let members: Vec<(u64, String)> = config.members.iter().map(|member| (member.id, member.name.clone())).collect();
-            // Agents that start together on one machine: whoever comes second takes what the first has made.
+            // The lock makes agents that start together on one host share one CA.
             fs::create_dir_all(development).with_context(|| format!("cannot create {}", development.display()))?;
-            let folder = fs::open(development)?;
-            folder.lock().with_context(|| format!("cannot lock {}", development.display()))?;
+            let dir = fs::open(development)?;
+            dir.lock().with_context(|| format!("cannot lock {}", development.display()))?;
             certs::create(development, &config.cluster, &members)?;
-            drop(folder);
+            drop(dir);
             tracing::warn!(directory = %development.display(), "Development certificates: not for production");
             Tls::issue(&development.join("ca.pem"), &development.join("ca.key"), &config.cluster, holder)?
         }

@@ -67,14 +67,14 @@ impl Agents {
         address: &str,
         path: &str,
         body: &impl Serialize,
-        limit: Duration,
+        max_wait: Duration,
     ) -> anyhow::Result<T> {
         let ((config, token), body) = (self.credentials()?, serde_json::to_value(body)?);
         let resolved = timeout(REQUEST_TIMEOUT, self.dns.resolve(address)).await.context("cannot resolve the name")??;
         let connecting = Connection::open(&*resolved, Some((config.into(), tls::unchecked_name())));
         let connection = timeout(REQUEST_TIMEOUT, connecting).await.context("cannot connect")?.map_err(explain)?;
         let request = Request { method: Method::POST, path, token: Some(&token), body: Some(&body) };
-        let reply = timeout(limit, connection.send(address, request)).await.context("no reply")??;
+        let reply = timeout(max_wait, connection.send(address, request)).await.context("no reply")??;
         match reply.status.as_u16() {
             200..300 => Ok(reply.json()?),
             401 => bail!("the agent does not know the token in --token-file: copy named_tokens_file to every member"),
@@ -89,13 +89,13 @@ impl Agents {
         route: &Route,
         path: &str,
         body: &impl Serialize,
-        limit: Duration,
+        max_wait: Duration,
     ) -> anyhow::Result<T> {
         let others = route.agents.iter().filter(|agent| Some(*agent) != route.primary_agent.as_ref());
         let agents: Vec<_> = route.primary_agent.iter().chain(others).collect();
         let mut first_error = None;
         for agent in agents {
-            match Box::pin(self.call(agent, path, body, limit)).await {
+            match Box::pin(self.call(agent, path, body, max_wait)).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => first_error.get_or_insert(error),
             };
@@ -111,8 +111,8 @@ impl Agents {
         proof: Proof,
     ) -> anyhow::Result<Option<(Secret, Verifier)>> {
         let login = Login { user: user.to_owned(), proof };
-        let open = |verifier: Verifier| Some((Secret::new(verifier.recover_key(&login.proof)?), verifier));
-        let cached = || lock(&self.verifiers).get(user).cloned().and_then(open);
+        let recover = |verifier: Verifier| Some((Secret::new(verifier.recover_key(&login.proof)?), verifier));
+        let cached = || lock(&self.verifiers).get(user).cloned().and_then(recover);
         if let Some(found) = cached() {
             return Ok(Some(found));
         }
@@ -129,7 +129,7 @@ impl Agents {
             verifiers.clear();
         }
         verifiers.insert(user.to_owned(), verifier.clone());
-        Ok(open(verifier))
+        Ok(recover(verifier))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Shares a slow catalog query among the sessions of one drain or survey. Accounts do not rely on each other's sessions.
+//! Shares a slow catalog query among the sessions of one drain or survey. No account relies on another's session.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -7,16 +7,16 @@ use tokio::sync::OnceCell;
 
 use crate::shared::lock;
 
-/// The occasion, the account and the database.
+/// The ID of the drain or survey, the account and the database.
 type Key = (u64, String, Vec<u8>);
 
 #[derive(Default)]
 pub(crate) struct CatalogCache<T>(Mutex<HashMap<Key, Arc<OnceCell<T>>>>);
 
 impl<T> CatalogCache<T> {
-    pub(crate) fn entry(&self, occasion: u64, user: &str, database: &[u8]) -> Arc<OnceCell<T>> {
+    pub(crate) fn entry(&self, round: u64, user: &str, database: &[u8]) -> Arc<OnceCell<T>> {
         let mut entries = lock(&self.0);
-        entries.retain(|key, _| key.0 == occasion);
-        Arc::clone(entries.entry((occasion, user.to_owned(), database.to_vec())).or_default())
+        entries.retain(|key, _| key.0 == round);
+        Arc::clone(entries.entry((round, user.to_owned(), database.to_vec())).or_default())
     }
 }

@@ -48,7 +48,7 @@ causes! {
 
 impl Cause {
     /// Whether applications usually keep such state for a few statements only.
-    pub(crate) fn may_pass(self) -> bool {
+    pub(crate) fn is_transient(self) -> bool {
         matches!(self, Self::Lock | Self::TemporaryTable | Self::Cursor)
     }
 
@@ -71,7 +71,7 @@ pub(crate) enum Error {
     Unmovable(Cause),
     #[error("{}", .0.detail())]
     Close(Cause),
-    /// The proxy cannot complete a client's login. The client is told why.
+    /// The proxy cannot complete a client's login. The client receives this message.
     #[error("{0}")]
     Login(&'static str),
     #[error("no agent can check the password: {0:#}")]
@@ -79,10 +79,10 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    /// What a client may read before it has logged in. Only the log gets the words of an agent or a server.
+    /// The message for a client that has not logged in. Errors from an agent or a server go only to the log.
     pub(crate) fn public_message(&self) -> &'static str {
         match self {
-            Self::Login(why) => why,
+            Self::Login(message) => message,
             Self::PasswordCheck(_) => "no agent can check the password: see the proxy's log",
             Self::ServerGone(_) => "the connection to the server ended: see the proxy's log",
             _ => "the login failed: see the proxy's log",

@@ -1,4 +1,5 @@
-//! Watches every agent, publishes the route, and answers drains and surveys.
+//! Watches every agent and publishes the route. Handles drains, which hold sessions for a switchover, and surveys, which list the
+//! sessions that cannot move.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,9 +15,9 @@ use crate::args::host_name;
 use crate::shared::{Shared, Survey, lock};
 use crate::topology::{Drain, Task, Topology};
 
-const RETRY: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// A session answers a survey once its transaction has ended or has outlasted the budget.
-const SURVEY: Duration = DRAIN_BUDGET.saturating_add(Duration::from_millis(200));
+const SURVEY_TIMEOUT: Duration = DRAIN_BUDGET.saturating_add(Duration::from_millis(200));
 
 struct Follower {
     shared: Arc<Shared>,
@@ -64,11 +65,11 @@ impl Follower {
                         tracing::warn!(agent, error, "Cannot follow the agent");
                     }
                     (request.seen, last_error) = (None, Some(error));
-                    self.update(|topology| topology.lose(&agent));
+                    self.update(|topology| topology.mark_unreachable(&agent));
                     if !self.shared.args.agent.contains(&agent) && lock(&self.topology).forget_if_removed(&agent) {
                         return;
                     }
-                    sleep(RETRY).await;
+                    sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -79,7 +80,7 @@ impl Follower {
         let mut topology = lock(&self.topology);
         let result = change(&mut topology);
         let route = topology.route(Instant::now());
-        self.shared.metrics.show_route(&route);
+        self.shared.metrics.record_route(&route);
         self.shared.route.send_if_modified(|published| {
             if let Some(target) = route.target.as_ref().filter(|_| route.target != published.target) {
                 tracing::info!(address = target.address, epoch = target.token.1.0, "Sessions go to the primary");
@@ -90,8 +91,8 @@ impl Follower {
     }
 
     async fn drain(self: Arc<Self>, agent: String, drain: Drain) {
-        if timeout(drain.budget, self.shared.all_held()).await.is_ok() {
-            tracing::info!(ms = drain.began.elapsed().as_millis(), "All sessions are held for a switchover");
+        if timeout(drain.budget, self.shared.wait_until_drained()).await.is_ok() {
+            tracing::info!(ms = drain.started.elapsed().as_millis(), "All sessions are held for a switchover");
             self.report(&agent, Report { id: drain.id, ..Report::default() }).await;
         } else {
             let (sessions, held) = (self.shared.metrics.sessions.get(), self.shared.metrics.held.get());
@@ -106,12 +107,12 @@ impl Follower {
     }
 
     async fn survey(self: Arc<Self>, agent: String, id: u64) {
-        let (findings, mut found) = mpsc::channel(LISTED_MAX);
+        let (findings, mut receiver) = mpsc::channel(LISTED_MAX);
         // The channel closes when every session has dropped its copy.
         drop(self.shared.surveys.send(Survey { id, findings }));
-        let (mut report, deadline) = (Report { id, ..Report::default() }, Instant::now() + SURVEY);
+        let (mut report, deadline) = (Report { id, ..Report::default() }, Instant::now() + SURVEY_TIMEOUT);
         loop {
-            match timeout_at(deadline, found.recv()).await {
+            match timeout_at(deadline, receiver.recv()).await {
                 Ok(Some(session)) => {
                     report.unmovable += 1;
                     report.listed.push(session);
@@ -120,7 +121,7 @@ impl Follower {
                 Ok(None) => break,
                 Err(_) => {
                     // A session that is too slow for a survey is too slow for a drain.
-                    report.unmovable += found.sender_strong_count() as u64;
+                    report.unmovable += receiver.sender_strong_count() as u64;
                     break;
                 }
             }

@@ -10,7 +10,7 @@
 //! * A session moves only with no open transaction, outstanding reply or partly sent message.
 //! * A session whose state cannot be restored is closed with a [`Cause`].
 //! * The server decides every login.
-//! * The proxy is no fence. Every hold expires by its own clock.
+//! * The proxy does no fencing. Every hold expires by the proxy's own clock.
 //!
 //! The trackers and `topology` do no I/O.
 

@@ -45,7 +45,7 @@ impl Metrics {
         self.closed.with_label_values(&[cause.label()]).inc();
     }
 
-    pub(crate) fn show_route(&self, route: &Route) {
+    pub(crate) fn record_route(&self, route: &Route) {
         self.agents.set(route.agents.len() as i64);
         self.epoch.set(route.token.1.0.cast_signed());
     }

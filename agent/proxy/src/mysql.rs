@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 pub use handshake::HandshakeResponse;
-use regent_connlimit::{Seat, Seats};
+use regent_connlimit::{LoginSlot, LoginSlots};
 use tokio::time::{sleep, timeout_at};
 pub use tracker::MysqlTracker;
 
@@ -39,14 +39,14 @@ use crate::relay::Relay;
 use crate::shared::{Attachment, Shared};
 use crate::topology::Target;
 
-/// The server speaks first, so a client that says nothing occupies one of its connections. This many may do so.
-const SILENT_CLIENTS_MAX: usize = 32;
-/// After this time, such a client gives way to one that waits.
-const SILENCE: Duration = Duration::from_secs(3);
+/// The server sends its greeting first, so a client occupies a server connection even before it sends its handshake.
+const HANDSHAKES_MAX: usize = 32;
+/// After this time without a handshake, a client loses its slot to a waiting one.
+const HANDSHAKE_GRACE: Duration = Duration::from_secs(3);
 
 /// What all MySQL and MariaDB sessions share.
 pub(crate) struct Common {
-    seats: Arc<Seats>,
+    slots: Arc<LoginSlots>,
     connection_ids: kill::ConnectionIds,
     user_variables: variables::NameCache,
     system_variables: CatalogCache<variables::Catalog>,
@@ -56,7 +56,7 @@ pub(crate) struct Common {
 pub(crate) struct Mysql {
     shared: Arc<Shared>,
     tracker: MysqlTracker,
-    /// That of the present server.
+    /// The greeting of the current server.
     greeting: Greeting,
     handshake: HandshakeResponse,
     user: String,
@@ -70,22 +70,22 @@ pub(crate) struct Mysql {
 impl Default for Common {
     fn default() -> Self {
         let (connection_ids, user_variables, system_variables, stored_programs) = Default::default();
-        Self { seats: Seats::new(SILENT_CLIENTS_MAX), connection_ids, user_variables, system_variables, stored_programs }
+        Self { slots: LoginSlots::new(HANDSHAKES_MAX), connection_ids, user_variables, system_variables, stored_programs }
     }
 }
 
 impl Mysql {
     async fn connect(shared: &Arc<Shared>, client: &mut Packets<'_>, from: IpAddr) -> Result<(Self, Attachment, Peer)> {
-        let (seat, deadline) = (shared.mysql.seats.enter(from), shared.hold_deadline());
+        let (slot, deadline) = (shared.mysql.slots.request(from), shared.hold_deadline());
         let connecting = async {
-            timeout_at(deadline, seat.taken()).await.map_err(|_| Cause::NoPrimary)?;
+            timeout_at(deadline, slot.granted()).await.map_err(|_| Cause::NoPrimary)?;
             shared.connect(None, deadline).await
         };
         let (attachment, mut server) = tokio::select! {
             error = client.peer.closed() => return Err(error),
             connected = connecting => connected?,
         };
-        let accepting = Box::pin(Self::accept(shared, client, Packets::new(&mut server), &attachment.target, seat));
+        let accepting = Box::pin(Self::accept(shared, client, Packets::new(&mut server), &attachment.target, slot));
         Ok((shared.within_epoch(attachment.target.token, accepting).await?, attachment, server))
     }
 
@@ -94,7 +94,7 @@ impl Mysql {
         client: &mut Packets<'_>,
         mut server: Packets<'_>,
         target: &Target,
-        seat: Seat,
+        slot: LoginSlot,
     ) -> Result<Self> {
         let first = server.read().await?;
         let greeting = Greeting::parse(&first).inspect_err(|_| client.write(&first))?;
@@ -102,9 +102,9 @@ impl Mysql {
         client.write(&greeting.for_client(registration.client_id, &target.trust));
         let mut handshake = tokio::select! {
             handshake = login::read_handshake(shared, client) => handshake?,
-            () = async { sleep(SILENCE).await; seat.overstay().await } => return Err(Error::ClientGone),
+            () = async { sleep(HANDSHAKE_GRACE).await; slot.yield_to_waiter().await } => return Err(Error::ClientGone),
         };
-        drop(seat);
+        drop(slot);
         login::send_handshake(&mut server, target, &handshake, client.peer.is_tls()).await?;
         let user = String::from_utf8_lossy(&handshake.user).into_owned();
         let (credential, ok) =
@@ -145,19 +145,19 @@ impl Protocol for Mysql {
 
     /// Any query would change `ROW_COUNT()` and the warnings, so this asks only the tracker.
     async fn inspect(&mut self, _: &mut Relay, _: u64) -> Result<()> {
-        let obstacle = self.credential.as_ref().map_or(Some(Cause::Login), |_| self.tracker.obstacle());
-        obstacle.map_or(Ok(()), |cause| Err(Error::Unmovable(cause)))
+        let blocker = self.credential.as_ref().map_or(Some(Cause::Login), |_| self.tracker.obstacle());
+        blocker.map_or(Ok(()), |cause| Err(Error::Unmovable(cause)))
     }
 
-    async fn capture(&mut self, relay: &mut Relay, occasion: u64) -> Result<Self::State> {
-        self.inspect(relay, occasion).await?;
-        self.lookup = Some(Lookup::start(&self.shared, occasion));
+    async fn capture(&mut self, relay: &mut Relay, round: u64) -> Result<Self::State> {
+        self.inspect(relay, round).await?;
+        self.lookup = Some(Lookup::start(&self.shared, round));
         let mut connection = self.connection(relay);
-        // MariaDB keeps warnings until a statement uses a table, so the last reply does not tell.
-        let warnings = connection.number("SELECT @@warning_count LIMIT 1").await;
+        // MariaDB keeps warnings until a statement uses a table, so the last reply does not show whether there are any.
+        let warnings = connection.query_number("SELECT @@warning_count LIMIT 1").await;
         self.tracker.ledger.lose_previous_result(!matches!(warnings, Ok(Some(0))));
         warnings?;
-        self.read_state(&mut connection, occasion).await
+        self.read_state(&mut connection, round).await
     }
 
     async fn resume(&mut self) {
@@ -171,7 +171,7 @@ impl Protocol for Mysql {
         self.resume().await;
         let mut server = Packets::new(&mut relay.server);
         let greeting = Greeting::parse(&server.read().await?)?;
-        if !greeting.is_same_series(&self.greeting) {
+        if !greeting.is_same_major(&self.greeting) {
             return Err(Cause::MajorVersion.into());
         }
         let credential = self.credential.as_ref().ok_or(Cause::Login)?;

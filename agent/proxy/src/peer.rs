@@ -18,7 +18,7 @@ use tokio_util::io::{poll_read_buf, poll_write_buf};
 use crate::error::{Cause, Error, Result};
 use crate::tracker::HEAD_MAX;
 
-/// The largest message of a login.
+/// Maximum size of a login message, in bytes.
 pub(crate) const LOGIN_MAX: usize = 128 << 10;
 const SMALL_READ: usize = 2 << 10;
 const LARGE_READ: usize = 32 << 10;
@@ -73,7 +73,7 @@ impl Stream {
 }
 
 impl Side {
-    fn gone(self, error: io::Error) -> Error {
+    fn disconnect_error(self, error: io::Error) -> Error {
         match self {
             Self::Client => Error::ClientGone,
             Self::Server => Error::ServerGone(error),
@@ -107,7 +107,7 @@ impl Peer {
         if let Stream::Plain(stream) = &self.stream { Some(stream) } else { None }
     }
 
-    /// Fails if unencrypted input is left over, which would pass for encrypted.
+    /// Fails if unencrypted input is still buffered, because it would be mistaken for encrypted input.
     pub(crate) async fn start_tls<F, S>(&mut self, handshake: impl FnOnce(TcpStream) -> F) -> Result<()>
     where
         F: Future<Output = io::Result<S>>,
@@ -116,23 +116,23 @@ impl Peer {
         self.flush().await?;
         let stream = std::mem::replace(&mut self.stream, Stream::Closed(tokio::io::empty()));
         let (Stream::Plain(stream), true) = (stream, self.input.is_empty()) else { return Err(Cause::Protocol.into()) };
-        self.stream = Stream::Tls(Box::new(handshake(stream).await.map_err(|error| self.side.gone(error))?.into()));
+        self.stream = Stream::Tls(Box::new(handshake(stream).await.map_err(|error| self.side.disconnect_error(error))?.into()));
         Ok(())
     }
 
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.input.len() < HEAD_MAX
     }
 
     pub(crate) fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
         self.input.reserve(self.read_size);
         Poll::Ready(match ready!(poll_read_buf(self.stream.io(), context, &mut self.input)) {
-            Ok(0) => Err(self.side.gone(ErrorKind::UnexpectedEof.into())),
+            Ok(0) => Err(self.side.disconnect_error(ErrorKind::UnexpectedEof.into())),
             Ok(count) => {
                 self.read_size = if count < SMALL_READ { SMALL_READ } else { LARGE_READ };
                 Ok(())
             }
-            Err(error) => Err(self.side.gone(error)),
+            Err(error) => Err(self.side.disconnect_error(error)),
         })
     }
 
@@ -155,12 +155,15 @@ impl Peer {
         let side = self.side;
         while !self.output.is_empty() {
             self.unflushed = true;
-            if ready!(poll_write_buf(self.stream.io(), context, &mut self.output)).map_err(|error| side.gone(error))? == 0 {
-                return Poll::Ready(Err(side.gone(ErrorKind::WriteZero.into())));
+            if ready!(poll_write_buf(self.stream.io(), context, &mut self.output))
+                .map_err(|error| side.disconnect_error(error))?
+                == 0
+            {
+                return Poll::Ready(Err(side.disconnect_error(ErrorKind::WriteZero.into())));
             }
         }
         if self.unflushed {
-            ready!(self.stream.io().poll_flush(context)).map_err(|error| side.gone(error))?;
+            ready!(self.stream.io().poll_flush(context)).map_err(|error| side.disconnect_error(error))?;
             self.unflushed = false;
         }
         Poll::Ready(Ok(()))
@@ -187,17 +190,17 @@ impl Peer {
         Ok(())
     }
 
-    /// Reads no byte more than `count`, because a TLS handshake may follow.
+    /// Reads exactly `count` bytes without reading ahead, because a TLS handshake may follow.
     pub(crate) async fn read_unbuffered(&mut self, count: usize) -> Result<Bytes> {
         self.flush().await?;
         let (mut bytes, side) = (vec![0; count], self.side);
-        self.stream.io().read_exact(&mut bytes).await.map_err(|error| side.gone(error))?;
+        self.stream.io().read_exact(&mut bytes).await.map_err(|error| side.disconnect_error(error))?;
         Ok(bytes.into())
     }
 
     /// Buffers input until the connection ends.
     pub(crate) async fn closed(&mut self) -> Error {
-        while self.has_room() {
+        while self.has_capacity() {
             if let Err(error) = self.read().await {
                 return error;
             }
@@ -223,10 +226,10 @@ impl Peer {
         if let Some(socket) = self.stream.socket() {
             self.user_timeout.before_shutdown(socket);
         }
-        self.stream.io().shutdown().await.map_err(|error| self.side.gone(error))
+        self.stream.io().shutdown().await.map_err(|error| self.side.disconnect_error(error))
     }
 
-    /// Sends what is left. It discards input for a moment, because a reset could overtake the last message.
+    /// Flushes the output and closes. Input is briefly read and discarded, because a TCP reset could overtake the last message.
     pub(crate) async fn close(&mut self) {
         let _closes_anyway = timeout(LINGER, async {
             if self.shut_down().await.is_ok() {

@@ -68,12 +68,12 @@ impl Postgres {
         let login = Box::pin(async {
             startup::send(&mut server, &target, &startup.packet, client.is_tls()).await?;
             let credential = login::authenticate_client(shared, client, &mut server, &startup.user, binding).await?;
-            Ok((credential, login::read_welcome(&mut server, &mut client.output).await?))
+            Ok((credential, login::read_startup_reply(&mut server, &mut client.output).await?))
         });
-        let (credential, welcome) = shared.within_epoch(target.token, login).await?;
+        let (credential, reply) = shared.within_epoch(target.token, login).await?;
         let mut tracker = PostgresTracker::new(&startup);
-        tracker.parameters = welcome.parameters;
-        let cancel = Registration::new(shared, Backend { target, key: welcome.cancel_key, held: false });
+        tracker.parameters = reply.parameters;
+        let cancel = Registration::new(shared, Backend { target, key: reply.cancel_key, held: false });
         Ok((Self { shared: Arc::clone(shared), tracker, startup, credential, cancel }, attachment, server))
     }
 }
@@ -104,25 +104,25 @@ impl Protocol for Postgres {
         self.cancel.backend.send_modify(|backend| backend.held = held);
     }
 
-    async fn inspect(&mut self, relay: &mut Relay, occasion: u64) -> Result<()> {
-        self.check_movable(relay, occasion).await.map(drop)
+    async fn inspect(&mut self, relay: &mut Relay, round: u64) -> Result<()> {
+        self.check_movable(relay, round).await.map(drop)
     }
 
-    async fn capture(&mut self, relay: &mut Relay, occasion: u64) -> Result<Self::State> {
-        let plan = self.check_movable(relay, occasion).await?;
+    async fn capture(&mut self, relay: &mut Relay, round: u64) -> Result<Self::State> {
+        let plan = self.check_movable(relay, round).await?;
         self.read_state(relay, plan).await
     }
 
     async fn restore(&mut self, relay: &mut Relay, target: &Arc<Target>, state: &Self::State) -> Result<()> {
         startup::send(&mut relay.server, target, &self.startup.packet, relay.client.is_tls()).await?;
-        login::authenticate_again(&mut relay.server, self.credential.as_ref().ok_or(Cause::Login)?).await?;
-        let mut welcome = login::read_welcome(&mut relay.server, &mut BytesMut::new()).await?;
-        if welcome.parameters.major_version() != self.tracker.parameters.major_version() {
+        login::reauthenticate(&mut relay.server, self.credential.as_ref().ok_or(Cause::Login)?).await?;
+        let mut reply = login::read_startup_reply(&mut relay.server, &mut BytesMut::new()).await?;
+        if reply.parameters.major_version() != self.tracker.parameters.major_version() {
             return Err(Cause::MajorVersion.into());
         }
-        state.restore(&mut relay.server, &mut welcome.parameters, &mut self.tracker).await?;
-        self.tracker.parameters.update(welcome.parameters, &mut relay.client.output);
-        self.cancel.backend.send_replace(Backend { target: Arc::clone(target), key: welcome.cancel_key, held: true });
+        state.restore(&mut relay.server, &mut reply.parameters, &mut self.tracker).await?;
+        self.tracker.parameters.update(reply.parameters, &mut relay.client.output);
+        self.cancel.backend.send_replace(Backend { target: Arc::clone(target), key: reply.cancel_key, held: true });
         Ok(())
     }
 

@@ -19,7 +19,7 @@ pub(crate) trait Protocol: Sized {
     /// What [`Self::restore`] needs.
     type State;
 
-    /// Logs a new client in. On failure, `client.output` has what the client should be told.
+    /// Logs a new client in. On failure, `client.output` holds the error for the client.
     async fn log_in(shared: &Arc<Shared>, client: &mut Peer, from: IpAddr) -> Result<(Self, Attachment, Peer)>;
 
     fn tracker(&mut self) -> &mut Self::Tracker;
@@ -27,16 +27,17 @@ pub(crate) trait Protocol: Sized {
     /// The account, and the server's ID for the session.
     fn identity(&self) -> (&str, u64);
 
-    /// Tells whether requests wait in the proxy.
+    /// Records whether the client's requests are held in the proxy.
     fn set_held(&self, _held: bool) {}
 
-    /// Fails if the idle session could not move. The client cannot notice it. Sessions may share lookups within one `occasion`.
-    async fn inspect(&mut self, relay: &mut Relay, occasion: u64) -> Result<()>;
+    /// Fails if the idle session could not move. The check is invisible to the client. Sessions may share lookups within one
+    /// drain or survey, which `round` identifies.
+    async fn inspect(&mut self, relay: &mut Relay, round: u64) -> Result<()>;
 
     /// Reads the state of the idle session.
-    async fn capture(&mut self, relay: &mut Relay, occasion: u64) -> Result<Self::State>;
+    async fn capture(&mut self, relay: &mut Relay, round: u64) -> Result<Self::State>;
 
-    /// The session continues on the connection whose state was read.
+    /// Called when the session continues on the connection whose state was captured.
     async fn resume(&mut self) {}
 
     /// Logs in on a new server connection, restores the state and checks it.

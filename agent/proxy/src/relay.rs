@@ -17,12 +17,12 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    /// Runs until the session stands at `gate`, with everything sent. It is safe to cancel.
+    /// Relays until the session reaches `gate` and all output is flushed. It is safe to cancel.
     pub(crate) async fn run(&mut self, tracker: &mut impl Tracker, gate: Gate) -> Result<()> {
         poll_fn(|context| self.poll(context, tracker, gate)).await
     }
 
-    /// Each side is read only while the other has taken everything, which bounds the buffers.
+    /// Each side is read only once the output to the other side is flushed, which bounds the buffers.
     fn poll(&mut self, context: &mut Context<'_>, tracker: &mut impl Tracker, gate: Gate) -> Poll<Result<()>> {
         let Self { client, server, busy_since } = self;
         loop {
@@ -42,7 +42,7 @@ impl Relay {
                 return Poll::Ready(Ok(()));
             }
             let got_reply = replies_sent && server.poll_read(context)?.is_ready();
-            let got_request = requests_sent && client.has_room() && client.poll_read(context)?.is_ready();
+            let got_request = requests_sent && client.has_capacity() && client.poll_read(context)?.is_ready();
             if !got_reply && !got_request {
                 if phase == Phase::Idle {
                     client.shrink();
@@ -53,7 +53,7 @@ impl Relay {
         }
     }
 
-    /// Takes a reply that has already arrived. It may be that of a commit.
+    /// Forwards a reply that has already arrived, because it may acknowledge a commit.
     pub(crate) fn take_last_reply(&mut self, tracker: &mut impl Tracker) {
         if self.server.poll_read(&mut Context::from_waker(Waker::noop())).is_ready() {
             let _closes_anyway = tracker.server_data(&mut self.server.input, &mut self.client.output);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::BytesMut;
 use regent_access::AllowList;
-use regent_connlimit::{Limiter, Limits, Slot, Yields};
+use regent_connlimit::{Eviction, Limiter, Limits, Slot};
 use regent_core::EngineKind;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::SockRef;
@@ -32,7 +32,7 @@ const RESERVED_DESCRIPTORS: u64 = 128;
 const BACKLOG: i32 = 4096;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// After the drain timeout, sessions have this long to send their error.
-const LAST_WORDS: Duration = Duration::from_millis(200);
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(200);
 
 /// Runs the proxy until SIGTERM or SIGINT.
 pub fn run(args: Args) -> anyhow::Result<()> {
@@ -64,7 +64,7 @@ async fn serve(shared: Arc<Shared>) -> anyhow::Result<()> {
     shared.stop.cancel();
     sessions.close();
     tokio::select! {
-        _ = timeout(shared.args.drain_timeout + LAST_WORDS, sessions.wait()) => {}
+        _ = timeout(shared.args.drain_timeout + SHUTDOWN_GRACE, sessions.wait()) => {}
         _ = interrupt.recv() => {}
     }
     Ok(())
@@ -96,8 +96,8 @@ pub(crate) async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
 
 async fn accept_clients(shared: &Arc<Shared>, listener: TcpListener, sessions: &TaskTracker) {
     let limit = connection_limit(shared.args.max_connections);
-    // Only connections that have not logged in give way.
-    let limiter = Limiter::new(Limits { all: limit, each: limit, yields: Yields::Oldest });
+    // Only connections that have not logged in can be evicted.
+    let limiter = Limiter::new(Limits { all: limit, each: limit, yields: Eviction::Oldest });
     let allowed = AllowList::new(shared.args.allow.clone());
     loop {
         let (stream, from) = accept(&listener).await;
@@ -106,7 +106,7 @@ async fn accept_clients(shared: &Arc<Shared>, listener: TcpListener, sessions: &
             regent_net::socket::reset(stream);
             continue;
         }
-        match limiter.enter(from.ip()) {
+        match limiter.acquire(from.ip()) {
             Some(slot) => drop(sessions.spawn(serve_client(Arc::clone(shared), Peer::new(Side::Client, stream), from, slot))),
             None => refuse(shared, &stream),
         }
@@ -128,7 +128,7 @@ fn refuse(shared: &Shared, stream: &TcpStream) {
 async fn serve_client(shared: Arc<Shared>, client: Peer, from: SocketAddr, slot: Slot) {
     let engine = tokio::select! {
         engine = timeout(shared.args.hold_timeout, shared.wait_for_route(|route| route.engine)) => engine,
-        () = slot.sent_away() => return shared.metrics.refused.inc(),
+        () = slot.evicted() => return shared.metrics.refused.inc(),
         () = shared.stop.cancelled() => return,
     };
     match engine {

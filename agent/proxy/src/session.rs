@@ -1,4 +1,4 @@
-//! One client, from its login until it leaves.
+//! One client session, from login to disconnect.
 
 mod survey;
 mod switchover;
@@ -38,11 +38,11 @@ pub(crate) async fn serve<P: Protocol>(shared: &Arc<Shared>, mut client: Peer, f
     let login = timeout(shared.args.hold_timeout + LOGIN_TIMEOUT, Box::pin(P::log_in(shared, &mut client, from.ip())));
     let login = tokio::select! {
         login = login => login.unwrap_or(Err(Error::ClientGone)),
-        () = slot.sent_away() => return shared.metrics.refused.inc(),
+        () = slot.evicted() => return shared.metrics.refused.inc(),
         () = shared.stop.cancelled() => return,
     };
     match login {
-        Ok(_) if !slot.keep() => return shared.metrics.refused.inc(),
+        Ok(_) if !slot.try_set_active() => return shared.metrics.refused.inc(),
         Ok((protocol, attachment, server)) => {
             let _counted = Gauged::new(&shared.metrics.sessions);
             let (relay, token) = (Relay { client, server, busy_since: None }, attachment.target.token);
@@ -55,7 +55,7 @@ pub(crate) async fn serve<P: Protocol>(shared: &Arc<Shared>, mut client: Peer, f
         Err(Error::ClientGone | Error::Rejected { .. }) => {}
         Err(error) => tracing::warn!(client = %from, %error, "Login failed"),
     }
-    slot.rest();
+    slot.set_idle();
     client.close().await;
 }
 
@@ -102,7 +102,7 @@ impl<P: Protocol> Session<'_, P> {
     }
 
     /// Separates a session that cannot move from one that cannot continue.
-    fn verdict<T>(&self, result: Result<T>) -> Result<Result<T, Cause>> {
+    fn classify<T>(&self, result: Result<T>) -> Result<Result<T, Cause>> {
         match result {
             Ok(value) => Ok(Ok(value)),
             Err(Error::Unmovable(cause)) => Ok(Err(cause)),

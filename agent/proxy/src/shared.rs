@@ -22,7 +22,7 @@ use crate::{mysql, postgres};
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 const SURVEYS_MAX: usize = 4;
-/// If a drain is too short for all sessions, most of them should finish rather than none.
+/// Limits concurrency so that, if a drain is too short for all sessions, most of them finish rather than none.
 const CONCURRENT_CAPTURES: usize = 32;
 
 pub(crate) struct Shared {
@@ -36,7 +36,7 @@ pub(crate) struct Shared {
     pub(crate) postgres: postgres::Common,
     pub(crate) mysql: mysql::Common,
     pub(crate) captures: Semaphore,
-    /// Watching an agent keeps its host in the cache, and so its server too.
+    /// Watching an agent keeps its host name cached, which also covers the server on that host.
     dns: Arc<DnsCache>,
     /// Each [`Attachment`] holds a receiver.
     attached: watch::Sender<()>,
@@ -99,7 +99,7 @@ impl Shared {
         }
     }
 
-    pub(crate) async fn all_held(&self) {
+    pub(crate) async fn wait_until_drained(&self) {
         self.attached.closed().await;
     }
 
@@ -107,13 +107,13 @@ impl Shared {
         Instant::now() + self.args.hold_timeout
     }
 
-    /// Waits for a primary. A session that ran under `previous` needs one that has lost nothing since.
+    /// Waits for a primary. A session that ran under `previous` needs a primary that has lost no commit since then.
     pub(crate) async fn attach(&self, previous: Option<Token>, deadline: Instant) -> Result<Attachment> {
         // The route is locked while this runs, so no drain can begin without counting the attachment.
         let attaching = self.wait_for_route(|route| {
             let target = route.target.clone()?;
-            let continues = previous.map_or(Some(true), |token| route.continues(token))?;
-            Some(continues.then(|| Attachment { target, _counted: self.attached.subscribe() }).ok_or(Cause::DataLoss))
+            let is_lossless = previous.map_or(Some(true), |token| route.is_lossless_since(token))?;
+            Some(is_lossless.then(|| Attachment { target, _counted: self.attached.subscribe() }).ok_or(Cause::DataLoss))
         });
         tokio::select! {
             biased;

@@ -11,7 +11,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Response, StatusCode, http};
 use hyper_util::rt::TokioIo;
-use regent_connlimit::{Limiter, Limits, Yields};
+use regent_connlimit::{Eviction, Limiter, Limits};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::serve::accept;
 use crate::shared::Shared;
 
-const LIMITS: Limits = Limits { all: 32, each: 16, yields: Yields::Oldest };
+const LIMITS: Limits = Limits { all: 32, each: 16, yields: Eviction::Oldest };
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The proxy stays ready without a primary once it has `started`, because holding new connections is its job.
@@ -27,14 +27,14 @@ pub(crate) async fn serve(shared: Arc<Shared>, listener: TcpListener, started: C
     let limiter = Limiter::new(LIMITS);
     loop {
         let (stream, from) = accept(&listener).await;
-        let Some(slot) = limiter.enter(from.ip()) else { continue };
+        let Some(slot) = limiter.acquire(from.ip()) else { continue };
         let (shared, started) = (Arc::clone(&shared), started.clone());
         tokio::spawn(async move {
             let service = service_fn(|request| ready(respond(&shared, request.uri().path(), started.is_cancelled())));
             let connection = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
             tokio::select! {
                 _ = timeout(REQUEST_TIMEOUT, connection) => {}
-                () = slot.sent_away() => {}
+                () = slot.evicted() => {}
             }
         });
     }

@@ -28,9 +28,9 @@ use crate::shared::Shared;
 
 /// libpq's asynchronous API can hang on a TLS record that is larger than those of PostgreSQL itself.
 const RECORD_MAX: usize = 8192;
-const REREAD_FILES: Duration = Duration::from_secs(60);
-const REISSUE: Duration = Duration::from_secs(24 * 3600);
-const RETRY: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
+const REISSUE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The certificate that clients see.
 pub(crate) struct Identity {
@@ -78,22 +78,22 @@ impl Identity {
 
 /// Keeps the proxy's certificate current. The last good one stays in use after a failure.
 pub(crate) async fn renew(shared: Arc<Shared>) {
-    let mut backoff = RETRY;
+    let mut backoff = RETRY_DELAY;
     loop {
         let (identity, pause) = match Identity::from_files(&shared.args) {
-            Some(identity) => (identity, REREAD_FILES),
-            None => (Identity::from_agent(&shared).await, REISSUE),
+            Some(identity) => (identity, RELOAD_INTERVAL),
+            None => (Identity::from_agent(&shared).await, REISSUE_INTERVAL),
         };
         match identity {
             Ok(identity) => {
                 shared.identity.send_replace(Some(Arc::new(identity)));
-                backoff = RETRY;
+                backoff = RETRY_DELAY;
                 sleep(pause).await;
             }
             Err(error) => {
                 tracing::warn!(error = format!("{error:#}"), "Cannot get a certificate for clients");
                 sleep(backoff).await;
-                backoff = REREAD_FILES.min(backoff + RETRY);
+                backoff = RELOAD_INTERVAL.min(backoff + RETRY_DELAY);
             }
         }
     }
@@ -108,13 +108,13 @@ async fn handshake(stream: TcpStream, trust: &Trust) -> anyhow::Result<client::T
     let (verifier, pinned) = match trust {
         Trust::Ca(pem) => (signed_by(pem, |_| true)?, None),
         Trust::Certificate(pem) => {
-            (SignedBy::anybody(&default_provider()), Some(CertificateDer::from_pem_slice(pem.as_bytes())?))
+            (SignedBy::insecure(&default_provider()), Some(CertificateDer::from_pem_slice(pem.as_bytes())?))
         }
         Trust::NoTls => bail!("the server offers no TLS that can be verified"),
     };
     let stream = TlsConnector::from(client_config(verifier)?).connect(unchecked_name(), stream).await?;
-    let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    ensure!(pinned.is_none() || pinned.as_ref() == shown, "the server's certificate is not the one that its agent reports");
+    let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    ensure!(pinned.is_none() || pinned.as_ref() == presented, "the server's certificate is not the one that its agent reports");
     Ok(stream)
 }
 

@@ -9,12 +9,12 @@ use regent_proxyapi::{DRAIN_BUDGET, Trust, View};
 use tokio::time::Instant;
 
 /// A demotion has ended or failed within this time after the drain's budget.
-const DEMOTION: Duration = Duration::from_secs(5);
+const DEMOTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Generation and epoch.
+/// The fencing token: generation and epoch.
 pub(crate) type Token = (u64, Epoch);
 
-/// A primary that takes sessions.
+/// A primary that accepts sessions.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Target {
     pub(crate) token: Token,
@@ -25,7 +25,7 @@ pub(crate) struct Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Drain {
     pub(crate) id: u64,
-    pub(crate) began: Instant,
+    pub(crate) started: Instant,
     pub(crate) budget: Duration,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct Route {
     pub(crate) lossless_since: Option<Epoch>,
     pub(crate) server_lacks_tls: bool,
     pub(crate) primary_agent: Option<String>,
-    /// One address for each agent that answers.
+    /// One address for each reachable agent.
     pub(crate) agents: Vec<String>,
 }
 
@@ -54,24 +54,24 @@ pub(crate) enum Task {
 #[derive(Default)]
 pub(crate) struct Topology {
     watched: BTreeSet<String>,
-    /// By address. A member may answer at several.
+    /// Keyed by agent address. A member may be reachable at several addresses.
     views: BTreeMap<String, View>,
     token: Token,
     engine: Option<EngineKind>,
-    /// These two belong to `token`, and outlast the agent that reported them.
+    /// `drain` and `trust` belong to `token`. They are retained if the agent that reported them becomes unreachable.
     drain: Option<Drain>,
     trust: Option<Trust>,
 }
 
 impl Drain {
     pub(crate) fn expires(self) -> Instant {
-        self.began + self.budget + DEMOTION
+        self.started + self.budget + DEMOTION_TIMEOUT
     }
 }
 
 impl Route {
     /// Whether the primary has every commit that a session saw under `token`. `None` until that is known.
-    pub(crate) fn continues(&self, token: Token) -> Option<bool> {
+    pub(crate) fn is_lossless_since(&self, token: Token) -> Option<bool> {
         if self.token == token || self.token.0 != token.0 {
             return Some(self.token == token);
         }
@@ -118,14 +118,13 @@ impl Topology {
         }
         self.drain = view.drain.map(|drain| Drain {
             id: drain.id,
-            began: now,
+            started: now,
             budget: DRAIN_BUDGET.min(Duration::from_millis(drain.budget_ms)),
         });
         self.drain.map(Task::Drain)
     }
 
-    /// The agent at `address` does not answer.
-    pub(crate) fn lose(&mut self, address: &str) {
+    pub(crate) fn mark_unreachable(&mut self, address: &str) {
         self.views.remove(address);
     }
 
@@ -137,10 +136,10 @@ impl Topology {
 
     pub(crate) fn route(&self, now: Instant) -> Route {
         let current = || self.views.iter().filter(|(_, view)| token(view) == self.token && !view.cut_off);
-        let own = current().find(|(_, view)| is_primary(view));
-        // The other agents learn of a demotion later than the primary's own.
+        let primary_view = current().find(|(_, view)| is_primary(view));
+        // The other agents learn of a demotion later than the primary's agent.
         let writable = current()
-            .filter(|(_, view)| own.is_none() || is_primary(view))
+            .filter(|(_, view)| primary_view.is_none() || is_primary(view))
             .find_map(|(_, view)| view.primary.as_ref().filter(|primary| primary.writable));
         let drain = self.drain.filter(|drain| now < drain.expires());
         let target = writable.filter(|_| drain.is_none()).zip(self.trust.clone());
@@ -153,7 +152,7 @@ impl Topology {
             drain,
             lossless_since: current().filter_map(|(_, view)| view.lossless_since).min(),
             server_lacks_tls: self.trust == Some(Trust::NoTls),
-            primary_agent: own.map(|(address, _)| address.clone()),
+            primary_agent: primary_view.map(|(address, _)| address.clone()),
             agents: agents.into_values().collect(),
         }
     }

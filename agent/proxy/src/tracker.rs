@@ -14,9 +14,9 @@ const FOLLOW_UPS_MAX: u8 = 8;
 /// Which of a client's requests go to the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gate {
-    /// All.
+    /// All requests.
     Open,
-    /// Those that finish the open transaction.
+    /// Only requests of the open transaction.
     FinishTransaction,
     /// Only the rest of a request that has begun.
     FinishRequest,
@@ -25,27 +25,27 @@ pub enum Gate {
 /// How far a session is from a point where it can move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// It is between transactions.
+    /// Between transactions.
     Idle,
-    /// It is between the requests of a transaction.
+    /// Between the requests of a transaction.
     InTransaction,
     /// A request or a reply is incomplete.
     Busy,
-    /// It is a replication connection.
+    /// A replication connection.
     Replication,
-    /// The client has said that it leaves.
+    /// The client has sent its quit message.
     Quitting,
 }
 
-/// Follows the messages of one session. It moves what may pass from `input` to `output`, and leaves the rest.
+/// Tracks the messages of one session. It moves the bytes that may be forwarded from `input` to `output`, and leaves the rest.
 pub trait Tracker {
     /// Handles bytes from the client.
     fn client_data(&mut self, input: &mut BytesMut, output: &mut BytesMut, gate: Gate) -> Result<(), Cause>;
     /// Handles bytes from the server.
     fn server_data(&mut self, input: &mut BytesMut, output: &mut BytesMut) -> Result<(), Cause>;
-    /// The state after the bytes that have passed.
+    /// The session's phase after the bytes forwarded so far.
     fn phase(&self) -> Phase;
-    /// Whether the next request may ask about the last one, as `SELECT lastval()` does.
+    /// Whether the next request may read a result of the previous one, as `SELECT lastval()` does.
     fn expects_follow_up(&self) -> bool;
 }
 
@@ -70,7 +70,7 @@ impl Gate {
 }
 
 /// Moves up to `remaining` bytes of the current message, and returns them.
-pub(crate) fn pass<'a>(remaining: &mut usize, input: &mut BytesMut, output: &'a mut BytesMut) -> &'a [u8] {
+pub(crate) fn forward<'a>(remaining: &mut usize, input: &mut BytesMut, output: &'a mut BytesMut) -> &'a [u8] {
     let (count, start) = (input.len().min(*remaining), output.len());
     output.extend_from_slice(&input[..count]);
     input.advance(count);

@@ -39,16 +39,16 @@ pub const STORED_PROGRAMS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most sessions that one [`Report`] lists.
 pub const LISTED_MAX: usize = 50;
 
-/// Registers a proxy, and waits until the agent's view differs from the one that it has.
+/// Registers a proxy, and waits until the agent's view differs from the proxy's version.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Watch {
     /// A random number for each run of the proxy. It may watch one agent under two addresses.
     pub proxy: u64,
     /// The proxy's name in messages.
     pub name: String,
-    /// The version that the proxy has.
+    /// The last view version that the proxy has received.
     pub seen: Option<Version>,
-    /// The clients on other hosts that it admits. An older proxy has no allow list.
+    /// The networks of remote clients that the proxy admits. An older proxy has no allow list.
     #[serde(default = "Network::everywhere")]
     pub clients: Vec<Network>,
     /// The source of the request, which the agent fills in.
@@ -70,9 +70,8 @@ pub struct Version {
 pub struct View {
     /// Changes whenever another field does.
     pub version: Version,
-    /// The member that answers.
+    /// The reporting member.
     pub member: MemberId,
-    /// The cluster's engine.
     pub engine: EngineKind,
     /// `host:port` of each member's API.
     pub agents: Vec<String>,
@@ -96,11 +95,10 @@ pub struct View {
 /// The primary's server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Primary {
-    /// Its member.
     pub member: MemberId,
-    /// Its `host:port`.
+    /// `host:port`.
     pub address: String,
-    /// It admits clients and takes writes.
+    /// The server admits clients and accepts writes.
     pub writable: bool,
     /// `None` if this agent does not know.
     pub trust: Option<Trust>,
@@ -127,7 +125,7 @@ pub struct Drain {
     pub budget_ms: u64,
 }
 
-/// Says that all sessions are held, or answers a survey.
+/// Reports that all sessions are held, or the result of a survey.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Report {
     /// See [`Watch::proxy`].
@@ -147,7 +145,6 @@ pub struct Report {
 pub struct UnmovableSession {
     /// The backend's PID or the connection ID on the primary.
     pub id: u64,
-    /// The account.
     pub user: String,
     /// The client's `host:port`.
     pub client: String,
@@ -162,7 +159,6 @@ pub struct UnmovableSession {
 pub struct Login {
     /// The account's name, without a host.
     pub user: String,
-    /// What the client sent.
     pub proof: Proof,
 }
 

@@ -1,7 +1,7 @@
 //! What the stored programs of MySQL and MariaDB can do with session state that the server does not report.
 //!
 //! An account can run programs whose definitions it may not read, so an agent summarizes them. The summary has hashes of names
-//! and no text. Names ignore the database, which can only add effects.
+//! and no text. Names are not qualified by database, which can only overestimate effects.
 
 mod body;
 
@@ -30,8 +30,8 @@ pub const SETS_TIME_ZONE: u16 = 1 << 8;
 /// What unknown SQL can do without the help of a stored program.
 pub const DYNAMIC: u16 = !(USES_SEQUENCE | KEEPS_STATE);
 
-/// A statement keeps the values that these had when it was prepared. That also holds for `sql_mode` and the character set,
-/// which the server restores when a program returns.
+/// A statement keeps the values that these variables had when it was prepared. That also holds for `sql_mode` and the character
+/// set, which the server restores when a program returns.
 pub const PREPARE_VARIABLES: &[&str] = &[
     "character_set_collations",
     "default_collation_for_utf8mb4",
@@ -53,14 +53,14 @@ pub struct Definition {
     body: Option<String>,
 }
 
-/// The effects that a statement can have by naming an object, including those of the objects that this one names.
+/// The effects that a statement can have by naming an object, including the effects of objects that it references.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct StoredPrograms {
     effects: BTreeMap<NameKey, u16>,
 }
 
 impl NameKey {
-    /// Only the first word counts. All words beyond ASCII are alike, because their bytes depend on the character set.
+    /// Hashes only the first word. All non-ASCII words share one key, because their bytes depend on the character set.
     pub fn new(name: &[u8]) -> Self {
         let word = name.split(|byte| !is_word(*byte)).find(|word| !word.is_empty()).filter(|word| word.is_ascii());
         // FNV-1a. Unlike the standard library's hash, it is the same in every release.
@@ -68,7 +68,7 @@ impl NameKey {
         Self(word.unwrap_or_default().iter().fold(0xcbf2_9ce4_8422_2325, step) << 1)
     }
 
-    /// Procedures have their own keys, so that no column is taken for one.
+    /// Procedures have separate keys, so that a column is never mistaken for a procedure.
     #[must_use]
     pub fn of_procedure(self) -> Self {
         Self(self.0 | 1)
@@ -81,7 +81,8 @@ impl NameKey {
 }
 
 impl Definition {
-    /// `kind` is the catalog's word, such as `PROCEDURE`. A trigger or default has its table's name. An unknown body can do anything.
+    /// `kind` is the catalog's type, such as `PROCEDURE`. A trigger or default has its table's name. An unknown body can do
+    /// anything.
     pub fn new(kind: &str, name: &str, body: Option<&str>) -> Self {
         Self { kind: kind.to_owned(), name: name.to_owned(), body: body.map(str::to_owned) }
     }
@@ -95,25 +96,25 @@ impl StoredPrograms {
         for Definition { kind, name, body } in definitions {
             let (key, is_procedure) = (NameKey::new(name.as_bytes()), kind == "PROCEDURE");
             let key = if is_procedure { key.of_procedure() } else { key };
-            let found = body::scan(body.as_deref().unwrap_or_default());
+            let findings = body::scan(body.as_deref().unwrap_or_default());
             let inherent = match kind.as_str() {
                 "SEQUENCE" => USES_SEQUENCE,
                 "DEFAULT" if body.is_none() => USES_SEQUENCE | SEQUENCE_VALUE,
                 "PROCEDURE" | "FUNCTION" | "TRIGGER" | "VIEW" | "DEFAULT" => 0,
                 _ => KEEPS_STATE | DYNAMIC,
             };
-            pending.push((key, found.effects | inherent));
+            pending.push((key, findings.effects | inherent));
             // The server refuses dynamic SQL in functions and triggers.
-            dynamic.extend((body.is_none() && kind != "DEFAULT" || is_procedure && found.executes).then_some(key));
-            found.names.into_iter().for_each(|(callee, passed)| callers.entry(callee).or_default().push((key, passed)));
+            dynamic.extend((body.is_none() && kind != "DEFAULT" || is_procedure && findings.executes).then_some(key));
+            findings.names.into_iter().for_each(|(callee, mask)| callers.entry(callee).or_default().push((key, mask)));
         }
-        let anything = pending.iter().fold(DYNAMIC, |all, (_, effects)| all | effects);
-        pending.extend(dynamic.into_iter().map(|key| (key, anything)));
+        let all_effects = pending.iter().fold(DYNAMIC, |all, (_, effects)| all | effects);
+        pending.extend(dynamic.into_iter().map(|key| (key, all_effects)));
         let mut programs = Self::default();
         while let Some((key, effects)) = pending.pop() {
             if effects & !programs.effects_of(key) != 0 {
                 *programs.effects.entry(key).or_default() |= effects;
-                pending.extend(callers.get(&key).into_iter().flatten().map(|(caller, passed)| (*caller, effects & passed)));
+                pending.extend(callers.get(&key).into_iter().flatten().map(|(caller, mask)| (*caller, effects & mask)));
             }
         }
         programs

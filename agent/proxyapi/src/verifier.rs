@@ -25,14 +25,11 @@ pub enum Method {
     CachingSha2,
 }
 
-/// A client's answer to a challenge.
+/// A client's response to an authentication challenge.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Proof {
-    /// How it was computed.
     pub method: Method,
-    /// What the client was asked.
     pub challenge: Vec<u8>,
-    /// What it answered.
     pub response: Vec<u8>,
 }
 

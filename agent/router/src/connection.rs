@@ -1,14 +1,14 @@
 //! The lifecycle of a connection: select a server, wait for one, forward, close.
 //!
 //! ```text
-//!   accepted ──► target? ── yes ──► seat? ── yes ──► connect ── ok ──► forward ──► closed, or cut by a change of the route
+//!   accepted ──► target? ── yes ──► slot? ── yes ──► connect ── ok ──► forward ──► closed, or reset by a route change
 //!                   │ no              │ all taken      │ failed
-//!                   └──► held ◄───────┴────────────────┘   until the route changes, it has its turn, the next attempt is due, the
-//!                                                          patience ends or the client goes away
+//!                   └──► held ◄───────┴────────────────┘   until the route changes, a login slot is free, a retry is due,
+//!                                                          the hold times out or the client disconnects
 //! ```
 //!
-//! A client that has not started to log in reaches no server (PostgreSQL, where clients speak first), or holds one of a few login
-//! slots ([`crate::pending_login`]).
+//! A client that has not started to log in reaches no server (PostgreSQL, where the client sends first), or holds one of a few
+//! login slots ([`crate::pending_login`]).
 
 use std::future::pending;
 use std::io;
@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use regent_access::AllowList;
-use regent_connlimit::{Limiter, Seat, Seats, Slot};
+use regent_connlimit::{Limiter, LoginSlot, LoginSlots, Slot};
 use regent_net::socket::{prepare, reset};
 use regent_net::{DnsCache, Gauged};
 use tokio::net::TcpStream;
@@ -26,30 +26,30 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::hold::{Hold, client_gone, rewatch};
-use crate::lanes::Lanes;
+use crate::hold::{Hold, client_gone, reregister};
 use crate::metrics::{PortMetrics, Refusal};
-use crate::origins::Origins;
-use crate::pending_login::{First, Speaks, introduces_itself};
-use crate::session::{Reached, Session};
+use crate::pending_login::{FirstMessage, FirstSender, await_first_message};
+use crate::proxy_protocol::ProxyHeaders;
+use crate::session::{Session, Upstream};
 use crate::table::Table;
+use crate::worker_pool::WorkerPool;
 
-/// Limit of the first attempt to connect, and of any. When many held connections are released together they may overflow the
-/// server's backlog: a dropped SYN is repeated by the kernel after 1 s only, a new attempt comes sooner.
-const CONNECT_FIRST: Duration = Duration::from_millis(250);
-const CONNECT_MAX: Duration = Duration::from_secs(2);
-/// First and longest pause between two attempts to connect to the same address.
-const RETRY_FIRST: Duration = Duration::from_millis(10);
-const RETRY_MAX: Duration = Duration::from_millis(200);
-/// Whose patience ends within this makes no room for a replica.
-const LAST_MOMENT: Duration = Duration::from_secs(1);
+/// Initial and maximum connect timeout. Releasing many held connections at once may overflow the server's backlog. The kernel
+/// resends a dropped SYN only after 1 s, so a new attempt is faster.
+const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(250);
+const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(2);
+/// Initial and maximum delay between connection attempts to the same address.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(200);
+/// A client with less hold time left is admitted even while a new primary waits for its first replica.
+const HOLD_MARGIN: Duration = Duration::from_secs(1);
 
-/// Which servers a port leads to.
+/// Which servers a port routes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum PortKind {
     /// The primary, while it is writable.
     ReadWrite,
-    /// Replicas in turn, else the primary.
+    /// The replicas in round-robin order, falling back to the primary.
     ReadOnly,
 }
 
@@ -58,189 +58,188 @@ pub(crate) enum Kind {
 pub(crate) struct Port {
     /// Shared by both ports.
     pub(crate) allowed: Arc<AllowList>,
-    /// Where the port leads.
-    pub(crate) kind: Kind,
+    pub(crate) kind: PortKind,
     /// The current route.
     pub(crate) table: watch::Receiver<Arc<Table>>,
-    /// Where they are.
     pub(crate) dns: Arc<DnsCache>,
-    /// Which of them are told from where a client comes.
-    pub(crate) origins: Arc<Origins>,
-    /// Whether any may be: clients do not say it themselves.
-    pub(crate) tells_origins: bool,
-    /// Who begins.
-    pub(crate) speaks: Speaks,
-    /// Places for held connections, shared by both ports.
-    pub(crate) places: Arc<Limiter>,
-    /// For clients whom a server waits for.
-    pub(crate) seats: Arc<Seats>,
-    /// How long one is held.
-    pub(crate) patience: Duration,
-    /// Figures.
+    /// The servers that get a PROXY header.
+    pub(crate) proxy_headers: Arc<ProxyHeaders>,
+    /// Whether the PROXY protocol is enabled. If so, clients must not send their own header.
+    pub(crate) proxy_protocol: bool,
+    pub(crate) first_sender: FirstSender,
+    /// Limits the held connections of both ports together.
+    pub(crate) hold_limiter: Arc<Limiter>,
+    /// Limits the server connections whose client has not started to log in.
+    pub(crate) login_slots: Arc<LoginSlots>,
+    pub(crate) hold_timeout: Duration,
     pub(crate) metrics: PortMetrics,
-    /// Whose turn it is among the replicas.
-    pub(crate) turn: AtomicUsize,
+    /// Round-robin counter.
+    pub(crate) next_replica: AtomicUsize,
     /// Ends all connections when the router stops.
     pub(crate) stop: CancellationToken,
 }
 
-/// A server to try, and what ends connections to it.
+/// A server to try, and the token that cancels its connections.
 struct Target {
     address: String,
-    cut: CancellationToken,
+    cancel: CancellationToken,
 }
 
-/// How one attempt to find a server ended.
-enum Found {
-    Server(Reached),
+/// The outcome of one attempt to connect to a server.
+enum Attempt {
+    Connected(Upstream),
     Wait,
     Refuse(Refusal),
     ClientGone,
 }
 
 /// Why a client gets no server.
-enum End {
-    Gone,
-    /// The router stops.
+enum Abort {
+    ClientGone,
+    /// The router is stopping.
     Stopped,
     Refused(Refusal),
 }
 
-// === impl Port ===
-
 impl Port {
-    /// Serves one accepted connection until it ends, or one of `lanes` carries it.
-    pub(crate) async fn take(self: Arc<Self>, client: TcpStream, from: IpAddr, place: Slot, lanes: Arc<Lanes>) {
-        let Some(session) = self.reach(client, from, place).await else { return };
-        if let Err(error) = session.for_lane().and_then(|session| lanes.carry(session)) {
+    /// Serves an accepted connection until it ends or is handed to a worker.
+    pub(crate) async fn serve(self: Arc<Self>, client: TcpStream, from: IpAddr, slot: Slot, workers: Arc<WorkerPool>) {
+        let Some(session) = self.open_session(client, from, slot).await else { return };
+        if let Err(error) = session.into_polled().and_then(|session| workers.assign(session)) {
             tracing::warn!(%error, "connection lost: no router thread can relay it");
         }
     }
 
-    /// Finds a server for a client and begins their session, or ends the client.
-    async fn reach(self: &Arc<Self>, client: TcpStream, from: IpAddr, place: Slot) -> Option<Session<TcpStream>> {
-        let lost = |error: &io::Error| tracing::warn!(%error, "connection lost: cannot poll its socket");
+    /// Connects the client to a server and starts the session. On failure, closes the client's connection.
+    async fn open_session(self: &Arc<Self>, client: TcpStream, from: IpAddr, slot: Slot) -> Option<Session<TcpStream>> {
+        let log_lost = |error: &io::Error| tracing::warn!(%error, "connection lost: cannot poll its socket");
         prepare(&client);
-        let found = match self.introduction(&client, &place).await {
-            Ok(stays) => self.wait_for_server((&client, stays), from, &place).await,
-            Err(end) => Err(end),
+        let connected = match self.wait_for_client(&client, &slot).await {
+            Ok(needs_client) => self.wait_for_server((&client, needs_client), from, &slot).await,
+            Err(abort) => Err(abort),
         };
-        match found {
-            Ok((reached, seat)) => {
-                return Session::begin(self, rewatch(client).inspect_err(lost).ok()?, reached, place, seat).await;
+        match connected {
+            Ok((upstream, login_slot)) => {
+                return Session::begin(self, reregister(client).inspect_err(log_lost).ok()?, upstream, slot, login_slot).await;
             }
-            Err(End::Gone) => {}
-            Err(End::Stopped) => reset(client),
-            Err(End::Refused(why)) => {
-                self.metrics.refused(why);
+            Err(Abort::ClientGone) => {}
+            Err(Abort::Stopped) => reset(client),
+            Err(Abort::Refused(reason)) => {
+                self.metrics.count_refused(reason);
                 reset(client);
             }
         }
         None
     }
 
-    /// Waits until a client that speaks first has spoken. Whether it is to stay: what was asked for is done also for one that has only that to
-    /// say, and goes.
-    async fn introduction(&self, client: &TcpStream, place: &Slot) -> Result<bool, End> {
-        if self.speaks != Speaks::Client {
+    /// Waits for the first message if the client sends first. Returns whether the client must stay connected: a cancel request is
+    /// forwarded even after its client has disconnected.
+    async fn wait_for_client(&self, client: &TcpStream, slot: &Slot) -> Result<bool, Abort> {
+        if self.first_sender != FirstSender::Client {
             return Ok(true);
         }
         tokio::select! {
             biased;
-            first = introduces_itself(client) => match first {
-                First::Session => Ok(true),
-                First::Cancel => Ok(false),
-                First::Gone => Err(End::Gone),
-                First::Nothing => Err(End::Refused(Refusal::Silent)),
+            first = await_first_message(client) => match first {
+                FirstMessage::Session => Ok(true),
+                FirstMessage::Cancel => Ok(false),
+                FirstMessage::Disconnected => Err(Abort::ClientGone),
+                FirstMessage::TimedOut => Err(Abort::Refused(Refusal::LoginTimeout)),
             },
-            () = self.stop.cancelled() => Err(End::Stopped),
-            () = place.sent_away() => Err(End::Refused(Refusal::TooMany)),
+            () = self.stop.cancelled() => Err(Abort::Stopped),
+            () = slot.evicted() => Err(Abort::Refused(Refusal::TooMany)),
         }
     }
 
     async fn wait_for_server(
         &self,
-        (client, stays): (&TcpStream, bool),
+        (client, needs_client): (&TcpStream, bool),
         from: IpAddr,
-        place: &Slot,
-    ) -> Result<(Reached, Option<Seat>), End> {
+        slot: &Slot,
+    ) -> Result<(Upstream, Option<LoginSlot>), Abort> {
         let mut route = self.table.clone();
-        let mut hold = Hold::new(Arc::clone(&self.places), from, self.patience);
-        let (mut pause, mut limit) = (RETRY_FIRST, CONNECT_FIRST);
-        let (mut place_in_line, mut admitted_in) = (None, None);
+        let mut hold = Hold::new(Arc::clone(&self.hold_limiter), from, self.hold_timeout);
+        let (mut delay, mut connect_timeout) = (RETRY_DELAY_MIN, CONNECT_TIMEOUT_MIN);
+        let (mut queued_slot, mut admitted_in) = (None, None);
         loop {
             let table = Arc::clone(&route.borrow_and_update());
-            // Of each epoch anew: whoever came a moment after a primary's death was let in to that one.
+            // Admit again in each epoch: a client that arrived just after a primary failed was admitted to that primary.
             let token = Some(table.route.token);
-            if admitted_in != token && (self.kind == Kind::ReadOnly || table.admits(hold.left() < LAST_MOMENT)) {
+            if admitted_in != token && (self.kind == PortKind::ReadOnly || table.admits(hold.remaining() < HOLD_MARGIN)) {
                 admitted_in = token;
             }
-            let leads = admitted_in == token && self.leads_somewhere(&table);
-            // Nobody sits who waits for a server.
-            let seat = leads.then(|| place_in_line.take().unwrap_or_else(|| self.seats.enter(from)));
-            let waits = seat.as_ref().is_some_and(|seat| !seat.is_taken());
-            if !waits {
-                match self.find((client, stays), &table, leads, limit.min(hold.left())).await {
-                    Found::Server(reached) => return Ok((reached, seat)),
-                    Found::ClientGone => return Err(End::Gone),
-                    Found::Refuse(why) => return Err(End::Refused(why)),
-                    Found::Wait => {}
+            let is_routable = admitted_in == token && self.has_target(&table);
+            // A client that waits for a server holds no login slot.
+            let login_slot = is_routable.then(|| queued_slot.take().unwrap_or_else(|| self.login_slots.request(from)));
+            let is_queued = login_slot.as_ref().is_some_and(|login_slot| !login_slot.is_granted());
+            if !is_queued {
+                match self.try_targets((client, needs_client), &table, is_routable, connect_timeout.min(hold.remaining())).await {
+                    Attempt::Connected(upstream) => return Ok((upstream, login_slot)),
+                    Attempt::ClientGone => return Err(Abort::ClientGone),
+                    Attempt::Refuse(reason) => return Err(Abort::Refused(reason)),
+                    Attempt::Wait => {}
                 }
-                if !hold.take(&self.metrics) {
-                    return Err(End::Refused(Refusal::TooManyHeld));
+                if !hold.acquire(&self.metrics) {
+                    return Err(Abort::Refused(Refusal::TooManyHeld));
                 }
             }
-            // An address that refuses is tried again soon; without an address only a change of the route helps.
-            let next = match leads && !waits {
-                true => hold.deadline.min(Instant::now() + pause),
+            // Retry soon after a failed connect. Without a target, only a route change helps.
+            let wake_at = match is_routable && !is_queued {
+                true => hold.deadline.min(Instant::now() + delay),
                 false => hold.deadline,
             };
-            if !waits {
-                pause = (pause * 2).min(RETRY_MAX);
-                limit = (limit * 2).min(CONNECT_MAX);
+            if !is_queued {
+                delay = (delay * 2).min(RETRY_DELAY_MAX);
+                connect_timeout = (connect_timeout * 2).min(CONNECT_TIMEOUT_MAX);
             }
-            place_in_line = seat.filter(|_| waits);
-            let _counted = waits.then(|| Gauged::new(&self.metrics.queued));
+            queued_slot = login_slot.filter(|_| is_queued);
+            let _counted = is_queued.then(|| Gauged::new(&self.metrics.queued));
             tokio::select! {
                 biased;
-                () = self.stop.cancelled() => return Err(End::Stopped),
+                () = self.stop.cancelled() => return Err(Abort::Stopped),
                 changed = route.changed() => {
                     if changed.is_err() {
-                        return Err(End::Stopped);
+                        return Err(Abort::Stopped);
                     }
-                    pause = RETRY_FIRST;
+                    delay = RETRY_DELAY_MIN;
                 }
-                () = turn(place_in_line.as_ref()) => {}
-                () = place.sent_away() => return Err(End::Refused(Refusal::TooMany)),
-                () = hold.sent_away() => return Err(End::Refused(Refusal::TooManyHeld)),
-                () = leaves(client, stays) => return Err(End::Gone),
-                () = sleep_until(next) => {
+                () = slot_granted(queued_slot.as_ref()) => {}
+                () = slot.evicted() => return Err(Abort::Refused(Refusal::TooMany)),
+                () = hold.evicted() => return Err(Abort::Refused(Refusal::TooManyHeld)),
+                () = abandoned(client, needs_client) => return Err(Abort::ClientGone),
+                () = sleep_until(wake_at) => {
                     if Instant::now() >= hold.deadline {
-                        return Err(End::Refused(if waits { Refusal::NoTurn } else { Refusal::HoldOver }));
+                        return Err(Abort::Refused(if is_queued { Refusal::QueueTimeout } else { Refusal::HoldTimeout }));
                     }
                 }
             }
         }
     }
 
-    /// Tries the targets of `table` in their order, if it `leads` this client anywhere, each for at most `limit`.
-    async fn find(&self, (client, stays): (&TcpStream, bool), table: &Table, leads: bool, limit: Duration) -> Found {
+    /// If `is_routable`, tries the targets of `table` in order, each for at most `max_wait`.
+    async fn try_targets(
+        &self,
+        (client, needs_client): (&TcpStream, bool),
+        table: &Table,
+        is_routable: bool,
+        max_wait: Duration,
+    ) -> Attempt {
         if table.route.refuse {
-            return Found::Refuse(Refusal::NoQuorum);
+            return Attempt::Refuse(Refusal::NoQuorum);
         }
-        if !leads {
-            return Found::Wait;
+        if !is_routable {
+            return Attempt::Wait;
         }
         for target in self.targets(table) {
             let outcome = tokio::select! {
                 biased;
-                () = self.stop.cancelled() => return Found::Wait,
-                () = target.cut.cancelled() => return Found::Wait,
-                outcome = timeout(limit, self.connect(client, &target.address)) => outcome,
-                () = leaves(client, stays) => return Found::ClientGone,
+                () = self.stop.cancelled() => return Attempt::Wait,
+                () = target.cancel.cancelled() => return Attempt::Wait,
+                outcome = timeout(max_wait, self.connect(client, &target.address)) => outcome,
+                () = abandoned(client, needs_client) => return Attempt::ClientGone,
             };
             match outcome {
-                Ok(Ok(server)) => return Found::Server(Reached { server, cut: target.cut }),
+                Ok(Ok(server)) => return Attempt::Connected(Upstream { server, cancel: target.cancel }),
                 Ok(Err(error)) => {
                     self.metrics.connect_failures.inc();
                     tracing::debug!(address = target.address, %error, "connect failed");
@@ -251,48 +250,49 @@ impl Port {
                 }
             }
         }
-        Found::Wait
+        Attempt::Wait
     }
 
     async fn connect(&self, client: &TcpStream, address: &str) -> io::Result<TcpStream> {
         let mut server = TcpStream::connect(&*self.dns.resolve(address).await?).await?;
-        self.origins.introduce(client, &mut server, address).await?;
+        self.proxy_headers.send(client, &mut server, address).await?;
         Ok(server)
     }
 
-    /// Whether `table` has a server for a connection.
-    fn leads_somewhere(&self, table: &Table) -> bool {
-        table.route.writable_address().is_some() || self.kind == Kind::ReadOnly && !table.replica_cuts.is_empty()
+    fn has_target(&self, table: &Table) -> bool {
+        table.route.writable_address().is_some() || self.kind == PortKind::ReadOnly && !table.replica_cancels.is_empty()
     }
 
-    /// The servers for a connection by `table`, best first.
+    /// The candidate servers in `table`, best first.
     fn targets(&self, table: &Table) -> Vec<Target> {
-        let primary =
-            table.route.writable_address().map(|address| Target { address: address.to_owned(), cut: table.primary_cut.clone() });
+        let primary = table
+            .route
+            .writable_address()
+            .map(|address| Target { address: address.to_owned(), cancel: table.primary_cancel.clone() });
         let mut targets = Vec::new();
-        if self.kind == Kind::ReadOnly && !table.replica_cuts.is_empty() {
-            let start = self.turn.fetch_add(1, Ordering::Relaxed) % table.replica_cuts.len();
-            let replicas = table.replica_cuts.iter();
-            let in_turn = replicas.clone().skip(start).chain(replicas.take(start));
-            targets.extend(in_turn.map(|(address, cut)| Target { address: address.clone(), cut: cut.clone() }));
+        if self.kind == PortKind::ReadOnly && !table.replica_cancels.is_empty() {
+            let start = self.next_replica.fetch_add(1, Ordering::Relaxed) % table.replica_cancels.len();
+            let replicas = table.replica_cancels.iter();
+            let rotated = replicas.clone().skip(start).chain(replicas.take(start));
+            targets.extend(rotated.map(|(address, cancel)| Target { address: address.clone(), cancel: cancel.clone() }));
         }
         targets.extend(primary);
         targets
     }
 }
 
-/// Returns when a client that should stay has gone.
-async fn leaves(client: &TcpStream, stays: bool) {
-    match stays {
+/// Returns when the client disconnects. Never returns unless `needs_client` is set.
+async fn abandoned(client: &TcpStream, needs_client: bool) {
+    match needs_client {
         true => client_gone(client).await,
         false => pending().await,
     }
 }
 
-/// Returns when somebody who stands in line has its seat.
-async fn turn(place_in_line: Option<&Seat>) {
-    match place_in_line {
-        Some(seat) => seat.taken().await,
+/// Returns when a queued client gets its login slot.
+async fn slot_granted(queued_slot: Option<&LoginSlot>) {
+    match queued_slot {
+        Some(login_slot) => login_slot.granted().await,
         None => pending().await,
     }
 }

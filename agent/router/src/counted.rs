@@ -11,65 +11,67 @@ use regent_net::socket::acknowledge_at_once;
 use regent_net::user_timeout::UserTimeout;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::origins::Beginning;
 use crate::pending_login::PendingLogin;
+use crate::proxy_protocol::HeaderDetector;
 
-/// So many packets to a client may belong to its login.
-const LOGIN: u8 = 16;
+/// The maximum number of packets to a client that may belong to its login.
+const LOGIN_PACKETS: u8 = 16;
 
-/// A stream that is written to.
 pub(crate) struct Counted<S> {
     pub(crate) stream: S,
     written: IntCounter,
-    /// After so many more packets the client is done with its login.
-    login: u8,
-    /// Until it has said who it is. What comes from it goes to the server.
-    stranger: Option<Arc<PendingLogin>>,
-    /// While it may be a header that the server would believe.
-    beginning: Option<Beginning>,
+    /// Remaining packets to the client that count as part of its login. Always 0 on the server side.
+    login_packets: u8,
+    /// Set until the server has greeted the client (client side), or the client has started to log in (server side).
+    login: Option<Arc<PendingLogin>>,
+    /// Set while the client's first bytes could still be a PROXY header, which the server would trust.
+    detector: Option<HeaderDetector>,
     timeout: UserTimeout,
 }
 
-// === impl Counted ===
-
 impl<S: AsFd> Counted<S> {
-    pub(crate) fn to_client(stream: S, written: &IntCounter, stranger: &Arc<PendingLogin>) -> Self {
+    pub(crate) fn to_client(stream: S, written: &IntCounter, login: &Arc<PendingLogin>) -> Self {
         Self {
             stream,
             written: written.clone(),
-            login: LOGIN,
-            stranger: Some(Arc::clone(stranger)),
-            beginning: None,
+            login_packets: LOGIN_PACKETS,
+            login: Some(Arc::clone(login)),
+            detector: None,
             timeout: UserTimeout::default(),
         }
     }
 
-    /// With a `beginning` a client that begins with a header of its own is an error: [`io::ErrorKind::InvalidData`].
-    pub(crate) fn to_server(stream: S, written: &IntCounter, stranger: &Arc<PendingLogin>, beginning: Option<Beginning>) -> Self {
-        Self { login: 0, beginning, ..Self::to_client(stream, written, stranger) }
+    /// With a `detector`, writing a client's own PROXY header fails with [`io::ErrorKind::InvalidData`].
+    pub(crate) fn to_server(
+        stream: S,
+        written: &IntCounter,
+        login: &Arc<PendingLogin>,
+        detector: Option<HeaderDetector>,
+    ) -> Self {
+        Self { login_packets: 0, detector, ..Self::to_client(stream, written, login) }
     }
 
-    /// The same side, by another kind of stream.
-    pub(crate) fn try_map<T>(self, change: impl FnOnce(S) -> io::Result<T>) -> io::Result<Counted<T>> {
-        let Self { stream, written, login, stranger, beginning, timeout } = self;
-        Ok(Counted { stream: change(stream)?, written, login, stranger, beginning, timeout })
+    /// Converts the stream to another type, keeping all other state.
+    pub(crate) fn try_map<T>(self, convert: impl FnOnce(S) -> io::Result<T>) -> io::Result<Counted<T>> {
+        let Self { stream, written, login_packets, login, detector, timeout } = self;
+        Ok(Counted { stream: convert(stream)?, written, login_packets, login, detector, timeout })
     }
 
     pub(crate) fn review_timeout(&mut self) {
         self.timeout.review(&self.stream);
     }
 
-    fn count(&mut self, bytes: usize) {
+    fn record_write(&mut self, bytes: usize) {
         self.timeout.after_write();
         self.written.inc_by(bytes as u64);
-        if self.login > 0 {
-            self.login -= 1;
+        if self.login_packets > 0 {
+            self.login_packets -= 1;
             acknowledge_at_once(&self.stream);
-            if let Some(stranger) = self.stranger.take() {
-                stranger.was_greeted();
+            if let Some(login) = self.login.take() {
+                login.record_greeting();
             }
-        } else if self.stranger.as_ref().is_some_and(|stranger| stranger.has_said(bytes)) {
-            self.stranger = None;
+        } else if self.login.as_ref().is_some_and(|login| login.record_sent(bytes)) {
+            self.login = None;
         }
     }
 }
@@ -82,15 +84,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
 
 impl<S: AsyncWrite + AsFd + Unpin> AsyncWrite for Counted<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if self.beginning.as_ref().is_some_and(|beginning| beginning.is_header(bytes)) {
+        if self.detector.as_ref().is_some_and(|detector| detector.is_header(bytes)) {
             return Poll::Ready(Err(io::ErrorKind::InvalidData.into()));
         }
         let poll = Pin::new(&mut self.stream).poll_write(context, bytes);
         if let Poll::Ready(Ok(count)) = poll {
-            if self.beginning.as_mut().is_some_and(|beginning| beginning.is_over(&bytes[..count])) {
-                self.beginning = None;
+            if self.detector.as_mut().is_some_and(|detector| detector.advance(&bytes[..count])) {
+                self.detector = None;
             }
-            self.count(count);
+            self.record_write(count);
         }
         poll
     }
@@ -113,7 +115,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
     use super::*;
-    use crate::Speaks;
+    use crate::FirstSender;
 
     /// More than the client's receive window holds, and less than the router's send buffer.
     const LONG_REPLY: usize = 64 << 10;
@@ -126,7 +128,7 @@ mod tests {
         regent_net::socket::prepare(&stream);
         set_socket_send_buffer_size(&stream, 2 * LONG_REPLY)?;
         let written = IntCounter::new("written", "Bytes.").expect("a counter");
-        Ok((client, Counted::to_client(stream, &written, &Arc::new(PendingLogin::new(Speaks::Server)))))
+        Ok((client, Counted::to_client(stream, &written, &Arc::new(PendingLogin::new(FirstSender::Server)))))
     }
 
     fn can_time_out(side: &mut Counted<TcpStream>) -> bool {

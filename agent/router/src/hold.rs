@@ -1,7 +1,7 @@
-//! A connection that waits for a server: bounded in number and time, dropped when its client goes away.
+//! Holds connections that wait for a server. They are limited in number and time, and dropped when the client disconnects.
 //!
-//! A client may have sent its first packet already (PostgreSQL clients speak first), so "readable" says nothing about the
-//! client's end. The kernel's closed bits do; the data stays in the socket, unread.
+//! A client may already have sent its first packet (PostgreSQL clients send first), so readability does not indicate a
+//! disconnect. The kernel's closed flags do. The data stays unread in the socket.
 
 use std::future::pending;
 use std::io;
@@ -17,50 +17,45 @@ use tokio::time::Instant;
 
 use crate::metrics::PortMetrics;
 
-/// The right to be held, taken at the first wait of a connection.
+/// A connection's hold deadline and hold slot. The slot is acquired when the connection first has to wait.
 pub(crate) struct Hold {
-    places: Arc<Limiter>,
+    limiter: Arc<Limiter>,
     from: IpAddr,
-    place: Option<(Slot, Gauged)>,
-    /// When the patience ends.
+    slot: Option<(Slot, Gauged)>,
     pub(crate) deadline: Instant,
 }
 
-// === impl Hold ===
-
 impl Hold {
-    /// A connection from `from` that may be held for `patience` from now.
-    pub(crate) fn new(places: Arc<Limiter>, from: IpAddr, patience: Duration) -> Self {
-        Self { places, from, place: None, deadline: Instant::now() + patience }
+    pub(crate) fn new(limiter: Arc<Limiter>, from: IpAddr, timeout: Duration) -> Self {
+        Self { limiter, from, slot: None, deadline: Instant::now() + timeout }
     }
 
-    /// What is left of the patience.
-    pub(crate) fn left(&self) -> Duration {
+    pub(crate) fn remaining(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Takes a place; false when all are taken.
-    pub(crate) fn take(&mut self, metrics: &PortMetrics) -> bool {
-        if self.place.is_some() {
+    /// Acquires a hold slot. Returns false if none is available.
+    pub(crate) fn acquire(&mut self, metrics: &PortMetrics) -> bool {
+        if self.slot.is_some() {
             return true;
         }
-        let Some(place) = self.places.enter(self.from) else { return false };
+        let Some(slot) = self.limiter.acquire(self.from) else { return false };
         metrics.held_total.inc();
-        self.place = Some((place, Gauged::new(&metrics.held)));
+        self.slot = Some((slot, Gauged::new(&metrics.held)));
         true
     }
 
-    /// Returns when the place is needed for somebody who has fewer.
-    pub(crate) async fn sent_away(&self) {
-        match &self.place {
-            Some((place, _)) => place.sent_away().await,
+    /// Returns when the slot is reassigned to an address that has fewer slots.
+    pub(crate) async fn evicted(&self) {
+        match &self.slot {
+            Some((slot, _)) => slot.evicted().await,
             None => pending().await,
         }
     }
 }
 
-/// Returns when the client has closed its side or the connection broke. Leaves the data in the socket, but forgets that it
-/// is readable: call [`rewatch`] before reading.
+/// Returns when the client has closed its side or the connection has failed. Leaves the data in the socket, but clears its
+/// readiness: call [`reregister`] before reading.
 pub(crate) async fn client_gone(client: &TcpStream) {
     loop {
         let Ok(ready) = client.ready(Interest::READABLE).await else { return };
@@ -72,7 +67,7 @@ pub(crate) async fn client_gone(client: &TcpStream) {
     }
 }
 
-/// Registers `client` anew, so that data that [`client_gone`] has seen is readable again.
-pub(crate) fn rewatch(client: TcpStream) -> io::Result<TcpStream> {
+/// Registers `client` with the runtime again, to restore the readiness that [`client_gone`] has cleared.
+pub(crate) fn reregister(client: TcpStream) -> io::Result<TcpStream> {
     TcpStream::from_std(client.into_std()?)
 }

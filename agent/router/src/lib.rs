@@ -4,34 +4,36 @@
 //!   agent ── set(Route) ──► [ RouterHandle ] ── watch ──► [ connections ]
 //!
 //!   client ──► read-write port ──► hold until the primary is writable ──► primary
-//!   client ──► read-only port  ──► replicas in turn, the primary where there is none
+//!   client ──► read-only port  ──► replicas (round robin), or the primary if there is none
 //! ```
 //!
-//! The router never goes back to an older fencing token. When the primary changes or stops being writable, connections to it
-//! are cut by a reset, so that clients notice at once; new ones are held for a bounded time instead of being refused.
-//! It is no fence: a server is safe without it.
+//! The router never returns to an older fencing token. When the primary changes or stops being writable, its connections are
+//! reset, so that clients notice at once. New connections are held for a bounded time instead of being refused. The router is not
+//! a fence: a server is safe without it.
 
+mod compat;
 mod connection;
 mod counted;
+pub mod fuzzing;
 mod hold;
-mod lane;
-mod lanes;
 mod listener;
 mod memory;
 mod metrics;
-mod origins;
-pub mod passing;
 mod pending_login;
 mod polled;
 mod prefetch;
+mod proxy_protocol;
 mod relay;
 mod route;
 mod router;
 mod session;
 mod table;
+mod worker;
+mod worker_pool;
 
+pub use crate::compat::root::*;
 pub use memory::connections_that_fit;
 pub use metrics::RouterMetrics;
-pub use pending_login::Speaks;
+pub use pending_login::FirstSender;
 pub use route::{Route, Token};
 pub use router::{Router, RouterError, RouterHandle, RouterOptions};

@@ -1,7 +1,6 @@
 //! The accept loop of one port.
 //!
-//! No period: it waits for connections. When the process has no file descriptors left, it pauses 50 ms and goes on; clients
-//! wait in the backlog meanwhile.
+//! The loop has no timer. If the process runs out of file descriptors, it retries after 50 ms, while clients wait in the backlog.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,15 +13,15 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::task::TaskTracker;
 
 use crate::connection::Port;
-use crate::lanes::Lanes;
 use crate::metrics::Refusal;
+use crate::worker_pool::WorkerPool;
 
 /// Connections that the kernel may hold before they are accepted.
 const BACKLOG: u32 = 1024;
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Opens `address`, at once after a restart too.
+/// Listens with `SO_REUSEADDR`, so that the address can be bound immediately after a restart.
 pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
@@ -30,13 +29,13 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Accepts until the router stops; each connection begins as one of `tasks`, goes on on one of `lanes`, and has one of the places `connections`.
+/// Accepts until the router stops. Each connection takes a slot from `connections`, starts as a task and then moves to a worker.
 pub(crate) async fn accept(
     listener: TcpListener,
     port: Arc<Port>,
     connections: Arc<Limiter>,
     tasks: TaskTracker,
-    lanes: Arc<Lanes>,
+    workers: Arc<WorkerPool>,
 ) {
     loop {
         let accepted = tokio::select! {
@@ -53,15 +52,15 @@ pub(crate) async fn accept(
         };
         port.metrics.total.inc();
         if !port.allowed.admits(from) {
-            port.metrics.refused(Refusal::NotAllowed);
+            port.metrics.count_refused(Refusal::NotAllowed);
             reset(client);
             continue;
         }
-        let Some(place) = connections.enter(from) else {
-            port.metrics.refused(Refusal::TooMany);
+        let Some(slot) = connections.acquire(from) else {
+            port.metrics.count_refused(Refusal::TooMany);
             reset(client);
             continue;
         };
-        tasks.spawn(Arc::clone(&port).take(client, from, place, Arc::clone(&lanes)));
+        tasks.spawn(Arc::clone(&port).serve(client, from, slot, Arc::clone(&workers)));
     }
 }

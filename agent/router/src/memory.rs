@@ -5,32 +5,32 @@ use std::path::Path;
 
 use rustix::process::{Resource, getrlimit};
 
-/// Of one connection, with the kernel's part for two sockets, bytes.
-const EACH: u64 = 16 << 10;
-/// For everything else in the process, bytes.
-const REST: u64 = 64 << 20;
-/// Open files for everything else in the process: API and peer port when they are full, sessions, logs.
-const OTHER_FILES: u64 = 2048;
-/// Limits of the control group that a container sees as its own: version 2, and 1.
-const LIMITS: [&str; 2] = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
+/// Memory per connection, including the kernel's memory for two sockets.
+const CONNECTION_BYTES: u64 = 16 << 10;
+/// Memory for the rest of the process.
+const RESERVED_BYTES: u64 = 64 << 20;
+/// File descriptors for the rest of the process: the API and peer ports at their limits, sessions and logs.
+const RESERVED_FILES: u64 = 2048;
+/// A container's own memory limit, in cgroup v2 and v1.
+const CGROUP_LIMIT_FILES: [&str; 2] = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
 
-/// At most `most`, fewer where this process is limited.
+/// Returns `max`, or less if the process's memory or file descriptor limit requires it.
 #[must_use]
-pub fn connections_that_fit(most: usize) -> usize {
-    let limit = LIMITS.iter().find_map(|path| std::fs::read_to_string(Path::new(path)).ok()?.trim().parse().ok());
-    let most = getrlimit(Resource::Nofile).current.map_or(most, |files| have_files(files, most));
-    limit.map_or(most, |limit| fit(limit, most))
+pub fn connections_that_fit(max: usize) -> usize {
+    let limit = CGROUP_LIMIT_FILES.iter().find_map(|path| std::fs::read_to_string(Path::new(path)).ok()?.trim().parse().ok());
+    let max = getrlimit(Resource::Nofile).current.map_or(max, |files| cap_by_files(files, max));
+    limit.map_or(max, |limit| cap_by_memory(limit, max))
 }
 
-/// Each has a socket to its client, and one to its server.
-fn have_files(limit: u64, most: usize) -> usize {
-    let room = limit.saturating_sub(OTHER_FILES).max(limit / 2) / 2;
-    usize::try_from(room).unwrap_or(usize::MAX).min(most)
+/// Each connection needs a client socket and a server socket.
+fn cap_by_files(limit: u64, max: usize) -> usize {
+    let capacity = limit.saturating_sub(RESERVED_FILES).max(limit / 2) / 2;
+    usize::try_from(capacity).unwrap_or(usize::MAX).min(max)
 }
 
-fn fit(limit: u64, most: usize) -> usize {
-    let room = limit.saturating_sub(REST).max(limit / 4) / EACH;
-    usize::try_from(room).unwrap_or(usize::MAX).min(most)
+fn cap_by_memory(limit: u64, max: usize) -> usize {
+    let capacity = limit.saturating_sub(RESERVED_BYTES).max(limit / 4) / CONNECTION_BYTES;
+    usize::try_from(capacity).unwrap_or(usize::MAX).min(max)
 }
 
 #[cfg(test)]
@@ -38,17 +38,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_never_get_the_last_open_files() {
+    fn connection_limit_reserves_file_descriptors() {
         for (limit, connections) in [(524_288, 20_000), (20_000, 8_976), (4_096, 1_024), (1_024, 256)] {
-            assert_eq!(have_files(limit, 20_000), connections);
+            assert_eq!(cap_by_files(limit, 20_000), connections);
         }
     }
 
     #[test]
-    fn a_small_container_takes_fewer_connections_and_a_tiny_one_still_some() {
+    fn connection_limit_shrinks_with_memory_but_stays_positive() {
         let table = [(u64::MAX, 20_000), (1 << 30, 20_000), (256 << 20, 12_288), (128 << 20, 4_096), (32 << 20, 512)];
         for (limit, connections) in table {
-            assert_eq!(fit(limit, 20_000), connections);
+            assert_eq!(cap_by_memory(limit, 20_000), connections);
         }
     }
 }

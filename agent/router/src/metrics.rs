@@ -2,7 +2,7 @@
 
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 
-/// Figures of the router; see `docs/reference/metrics.md`.
+/// See `docs/reference/metrics.md`.
 #[derive(Clone, Debug)]
 pub struct RouterMetrics {
     open: IntGaugeVec,
@@ -16,24 +16,23 @@ pub struct RouterMetrics {
     bytes: IntCounterVec,
 }
 
-/// The figures of one port.
 #[derive(Clone, Debug)]
 pub(crate) struct PortMetrics {
     port: &'static str,
     all: RouterMetrics,
-    /// Connections forwarded now.
+    /// Connections currently forwarded.
     pub(crate) open: IntGauge,
     /// Connections accepted.
     pub(crate) total: IntCounter,
-    /// Connections held now.
+    /// Connections currently held.
     pub(crate) held: IntGauge,
     /// Connections that were held.
     pub(crate) held_total: IntCounter,
-    /// Connections that wait for their turn to log in.
+    /// Connections queued for a login slot.
     pub(crate) queued: IntGauge,
-    /// Connections cut.
+    /// Connections closed because the route changed.
     pub(crate) cut: IntCounter,
-    /// Attempts to connect to a server that failed.
+    /// Failed attempts to connect to a server.
     pub(crate) connect_failures: IntCounter,
     /// Bytes from clients.
     pub(crate) bytes_in: IntCounter,
@@ -44,31 +43,26 @@ pub(crate) struct PortMetrics {
 /// Why a connection was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// No confirmation of a majority.
+    /// The agent cannot confirm a quorum.
     NoQuorum,
-    /// Too many connections.
+    /// The connection limit is reached.
     TooMany,
-    /// Too many held.
+    /// The limit on held connections is reached.
     TooManyHeld,
-    /// Held for as long as allowed.
-    HoldOver,
-    /// It did not say who it is in time.
-    Silent,
-    /// It stood in line behind others who had not said so either, for as long as allowed.
-    NoTurn,
-    /// It said itself from where it comes, which is the router's to say.
-    OwnHeader,
-    /// Its address is outside the allow list.
+    /// No server became available within the hold timeout.
+    HoldTimeout,
+    /// The client did not start to log in in time.
+    LoginTimeout,
+    /// No login slot became free within the hold timeout.
+    QueueTimeout,
+    /// The client sent a PROXY header, which only the router may send.
+    ProxyHeader,
+    /// The client's address is not in the allow list.
     NotAllowed,
 }
 
-// === impl RouterMetrics ===
-
 impl RouterMetrics {
-    /// Makes the figures and registers them.
-    ///
-    /// # Errors
-    /// When one of the names is registered already.
+    /// Creates and registers the metrics. Fails if one of the names is already registered.
     pub fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
         let gauge = |name: &str, help: &str| -> Result<IntGaugeVec, prometheus::Error> {
             let gauge = IntGaugeVec::new(Opts::new(name, help), &["port"])?;
@@ -101,10 +95,12 @@ impl RouterMetrics {
         })
     }
 
-    /// The figures of one port, made at once so that they are zero rather than absent.
+    /// Creates all series of one port up front, so that they are zero rather than absent.
     pub(crate) fn port(&self, port: &'static str) -> PortMetrics {
-        let clients = [Refusal::Silent, Refusal::NoTurn, Refusal::OwnHeader, Refusal::NotAllowed];
-        for refusal in [Refusal::NoQuorum, Refusal::TooMany, Refusal::TooManyHeld, Refusal::HoldOver].into_iter().chain(clients) {
+        let clients = [Refusal::LoginTimeout, Refusal::QueueTimeout, Refusal::ProxyHeader, Refusal::NotAllowed];
+        for refusal in
+            [Refusal::NoQuorum, Refusal::TooMany, Refusal::TooManyHeld, Refusal::HoldTimeout].into_iter().chain(clients)
+        {
             self.refused.with_label_values(&[port, refusal.as_str()]);
         }
         PortMetrics {
@@ -123,17 +119,12 @@ impl RouterMetrics {
     }
 }
 
-// === impl PortMetrics ===
-
 impl PortMetrics {
-    /// Counts a refused connection.
-    pub(crate) fn refused(&self, why: Refusal) {
-        self.all.refused.with_label_values(&[self.port, why.as_str()]).inc();
-        tracing::debug!(port = self.port, reason = why.as_str(), "connection refused");
+    pub(crate) fn count_refused(&self, reason: Refusal) {
+        self.all.refused.with_label_values(&[self.port, reason.as_str()]).inc();
+        tracing::debug!(port = self.port, reason = reason.as_str(), "connection refused");
     }
 }
-
-// === impl Refusal ===
 
 impl Refusal {
     fn as_str(self) -> &'static str {
@@ -141,10 +132,10 @@ impl Refusal {
             Self::NoQuorum => "no_quorum",
             Self::TooMany => "too_many",
             Self::TooManyHeld => "too_many_held",
-            Self::HoldOver => "hold_over",
-            Self::Silent => "silent",
-            Self::NoTurn => "no_turn",
-            Self::OwnHeader => "own_header",
+            Self::HoldTimeout => "hold_over",
+            Self::LoginTimeout => "silent",
+            Self::QueueTimeout => "no_turn",
+            Self::ProxyHeader => "own_header",
             Self::NotAllowed => "not_allowed",
         }
     }

@@ -1,9 +1,9 @@
 //! Limits on clients that have not started to log in. Each takes one of the server's limited threads or processes.
 //!
-//! | | who begins | a client that says nothing |
+//! | | sends first | a client that sends nothing |
 //! | --- | --- | --- |
 //! | PostgreSQL | the client | reaches no server |
-//! | MySQL, MariaDB | the server, by its greeting | keeps its seat for three seconds, and for longer where nobody waits for it |
+//! | MySQL, MariaDB | the server (its greeting) | keeps its login slot for three seconds, or longer if no client is queued |
 //!
 //! Only the number of bytes sent matters, not their content. A client that trickles bytes stays below the threshold for a long
 //! time.
@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use regent_connlimit::Seat;
+use regent_connlimit::LoginSlot;
 use rustix::io::{Errno, ioctl_fionread};
 use rustix::net::{RecvFlags, recv};
 use tokio::io::Interest;
@@ -23,137 +23,136 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// Seats of one port. Each may be a connection of a server that has 100 to 150 of them, and each member has a router.
-pub(crate) const SEATS: usize = 32;
-/// To answer a greeting takes a client one way there and back, and longer where it has just begun many connections.
-const ANSWERS: Duration = Duration::from_secs(3);
-/// A server that lives greets within this.
-const GREETS: Duration = Duration::from_secs(1);
-/// PostgreSQL waits so long for a login.
-const SPEAKS: Duration = Duration::from_secs(60);
-/// How PostgreSQL's request to cancel a statement begins.
-const CANCEL: [u8; 8] = [0, 0, 0, 16, 4, 0xD2, 0x16, 0x2E];
-/// PostgreSQL takes no first message that is longer, and TLS no record.
+/// Login slots per port. Each may use one of a server's 100 to 150 connections, and every member has a router.
+pub(crate) const LOGIN_SLOTS: usize = 32;
+/// A client needs one round trip to reply to a greeting, and longer if it has just opened many connections.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+/// A healthy server sends its greeting within this time.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
+/// Matches PostgreSQL's own login timeout.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The first bytes of PostgreSQL's `CancelRequest`.
+const CANCEL_REQUEST: [u8; 8] = [0, 0, 0, 16, 4, 0xD2, 0x16, 0x2E];
+/// Upper bound for both a PostgreSQL startup message and a TLS record.
 const MESSAGE_MAX: usize = 16_645;
 
-/// Who speaks first on a new connection.
+/// Which side sends the first message on a new connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Speaks {
-    /// The server: MySQL, MariaDB, and whatever is not known.
+pub enum FirstSender {
+    /// MySQL, MariaDB and unknown protocols.
     Server,
-    /// The client: PostgreSQL.
+    /// PostgreSQL.
     Client,
 }
 
-/// What a client with a server has said so far.
+/// The login progress of a client that is connected to a server.
 #[derive(Debug)]
 pub(crate) struct PendingLogin {
-    /// A client that asks for TLS and says nothing more has sent so many bytes.
-    asks: usize,
-    said: AtomicUsize,
+    /// The size of a TLS request. A client that has sent more has started to log in.
+    tls_request_len: usize,
+    bytes_sent: AtomicUsize,
     greeted: Notify,
-    known: AtomicBool,
+    has_started: AtomicBool,
 }
 
-// === impl PendingLogin ===
-
 impl PendingLogin {
-    pub(crate) fn new(speaks: Speaks) -> Self {
-        let asks = match speaks {
-            Speaks::Server => 36,
-            Speaks::Client => 8,
+    pub(crate) fn new(first_sender: FirstSender) -> Self {
+        let tls_request_len = match first_sender {
+            FirstSender::Server => 36,
+            FirstSender::Client => 8,
         };
-        Self { asks, said: AtomicUsize::new(0), greeted: Notify::new(), known: AtomicBool::new(false) }
+        Self { tls_request_len, bytes_sent: AtomicUsize::new(0), greeted: Notify::new(), has_started: AtomicBool::new(false) }
     }
 
-    /// The server has said something to it.
-    pub(crate) fn was_greeted(&self) {
+    /// Records that the server has sent its first bytes to the client.
+    pub(crate) fn record_greeting(&self) {
         self.greeted.notify_one();
     }
 
-    /// So much more; whether it is enough.
-    pub(crate) fn has_said(&self, bytes: usize) -> bool {
-        let enough = self.said.fetch_add(bytes, Ordering::Relaxed) + bytes > self.asks;
-        if enough {
-            self.known.store(true, Ordering::Relaxed);
+    /// Counts bytes from the client. Returns whether it has started to log in.
+    pub(crate) fn record_sent(&self, bytes: usize) -> bool {
+        let has_started = self.bytes_sent.fetch_add(bytes, Ordering::Relaxed) + bytes > self.tls_request_len;
+        if has_started {
+            self.has_started.store(true, Ordering::Relaxed);
         }
-        enough
+        has_started
     }
 
-    /// Ready once it has said enough. Nobody is woken by that: poll it after what calls [`PendingLogin::has_said`], in the same task.
-    pub(crate) async fn is_known(&self) {
-        poll_fn(|_| if self.known.load(Ordering::Relaxed) { Poll::Ready(()) } else { Poll::Pending }).await;
+    /// Ready once the login has started. It registers no waker: poll it in the same task, after the future that calls
+    /// [`PendingLogin::record_sent`].
+    pub(crate) async fn started(&self) {
+        poll_fn(|_| if self.has_started.load(Ordering::Relaxed) { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
-    /// Returns when it has not answered the server, and somebody else has taken its seat.
-    pub(crate) async fn overstays(&self, seat: Option<&Seat>) {
-        let Some(seat) = seat else { return pending().await };
-        if timeout(GREETS, self.greeted.notified()).await.is_ok() {
-            sleep(ANSWERS).await;
-            return seat.overstay().await;
+    /// Returns when the client has not replied to the greeting in time, and another client has taken its login slot.
+    pub(crate) async fn evicted(&self, slot: Option<&LoginSlot>) {
+        let Some(slot) = slot else { return pending().await };
+        if timeout(GREETING_TIMEOUT, self.greeted.notified()).await.is_ok() {
+            sleep(REPLY_TIMEOUT).await;
+            return slot.yield_to_waiter().await;
         }
-        // The server is slow, and not the client: others may have a better one. Once it has greeted, there must be a seat again.
-        seat.leave();
+        // The server is slow, not the client. Free the slot for clients that may get a faster server, and reacquire it after the
+        // greeting.
+        slot.release();
         self.greeted.notified().await;
-        sleep(ANSWERS).await;
-        let seat = seat.again();
-        if seat.is_taken() {
-            seat.overstay().await;
+        sleep(REPLY_TIMEOUT).await;
+        let slot = slot.requeue();
+        if slot.is_granted() {
+            slot.yield_to_waiter().await;
         }
     }
 }
 
-/// What a client that speaks first has said.
+/// The result of waiting for a client's first message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum First {
-    /// It begins a session.
+pub(crate) enum FirstMessage {
+    /// The client starts a session.
     Session,
-    /// It has another session's statement cancelled, and may go before that is done.
+    /// A cancel request for another session. The client may disconnect before it is forwarded.
     Cancel,
-    /// It has gone.
-    Gone,
-    /// Nothing, for as long as PostgreSQL itself would wait.
-    Nothing,
+    Disconnected,
+    /// No complete message arrived within PostgreSQL's own login timeout.
+    TimedOut,
 }
 
-/// Returns when the client's first message is there as a whole, or will never be. The message stays in the socket: call
-/// [`crate::hold::rewatch`] before reading.
-pub(crate) async fn introduces_itself(client: &TcpStream) -> First {
-    match timeout(SPEAKS, first_message(client)).await {
-        Ok(said) => said.unwrap_or(First::Gone),
-        Err(_) => First::Nothing,
+/// Waits until the client's first message is complete, or never will be. The message stays in the socket: call
+/// [`crate::hold::reregister`] before reading.
+pub(crate) async fn await_first_message(client: &TcpStream) -> FirstMessage {
+    match timeout(STARTUP_TIMEOUT, first_message(client)).await {
+        Ok(result) => result.unwrap_or(FirstMessage::Disconnected),
+        Err(_) => FirstMessage::TimedOut,
     }
 }
 
-async fn first_message(client: &TcpStream) -> io::Result<First> {
+async fn first_message(client: &TcpStream) -> io::Result<FirstMessage> {
     loop {
         let ready = client.ready(Interest::READABLE).await?;
-        // Where it is not whole yet, the next wait ends with new data or with the close.
-        match client.try_io(Interest::READABLE, || whole(client)) {
+        // If the message is incomplete, the next wait ends on new data or on a disconnect.
+        match client.try_io(Interest::READABLE, || peek_message(client)) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            said => return said,
+            result => return result,
         }
         if ready.is_read_closed() || ready.is_error() {
-            return Ok(First::Gone);
+            return Ok(FirstMessage::Disconnected);
         }
     }
 }
 
-fn whole(client: &TcpStream) -> io::Result<First> {
+fn peek_message(client: &TcpStream) -> io::Result<FirstMessage> {
     let mut head = [0; 8];
-    let (seen, _) = recv(client.as_fd(), &mut head[..], RecvFlags::PEEK)?;
-    let is_there = seen >= 5 && ioctl_fionread(client.as_fd())? >= length(head) as u64;
-    match is_there {
-        true if head == CANCEL => Ok(First::Cancel),
-        true => Ok(First::Session),
+    let (peeked, _) = recv(client.as_fd(), &mut head[..], RecvFlags::PEEK)?;
+    let is_complete = peeked >= 5 && ioctl_fionread(client.as_fd())? >= message_len(head) as u64;
+    match is_complete {
+        true if head == CANCEL_REQUEST => Ok(FirstMessage::Cancel),
+        true => Ok(FirstMessage::Session),
         false => Err(Errno::WOULDBLOCK.into()),
     }
 }
 
-/// What a first message that begins so takes, bytes. The server says what is wrong with one that is none.
-pub(crate) fn length(head: [u8; 8]) -> usize {
+/// The size in bytes of a first message that starts with `head`. An invalid message is left for the server to reject.
+pub(crate) fn message_len(head: [u8; 8]) -> usize {
     let length = match head {
-        // TLS without a question before it.
+        // Direct TLS, without an `SSLRequest`.
         [0x16, _, _, high, low, ..] => 5 + usize::from(u16::from_be_bytes([high, low])),
         [a, b, c, d, ..] => usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX),
     };
@@ -165,28 +164,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_length_of_a_first_message_is_read_from_its_beginning() {
-        assert_eq!(length([0, 0, 0, 8, 4, 210, 22, 47]), 8, "a question for TLS");
-        assert_eq!(length([0, 0, 0, 84, 0, 3, 0, 0]), 84, "a login");
-        assert_eq!(length([0x16, 3, 1, 2, 0, 1, 0, 1]), 517, "TLS at once");
-        assert_eq!(length(*b"GET / HT"), 5, "something else");
+    fn first_message_length_is_read_from_its_header() {
+        assert_eq!(message_len([0, 0, 0, 8, 4, 210, 22, 47]), 8, "a question for TLS");
+        assert_eq!(message_len([0, 0, 0, 84, 0, 3, 0, 0]), 84, "a login");
+        assert_eq!(message_len([0x16, 3, 1, 2, 0, 1, 0, 1]), 517, "TLS at once");
+        assert_eq!(message_len(*b"GET / HT"), 5, "something else");
     }
 
     #[test]
-    fn whatever_a_client_sends_it_is_not_waited_for_more_than_a_server_reads() {
+    fn first_message_length_is_bounded_for_any_input() {
         for first in 0..=u8::MAX {
             for rest in [0, 1, 0x40, 0x41, u8::MAX] {
-                let length = length([first, rest, rest, rest, rest, rest, rest, rest]);
+                let length = message_len([first, rest, rest, rest, rest, rest, rest, rest]);
                 assert!((5..=MESSAGE_MAX).contains(&length), "{first} {rest}: {length}");
             }
         }
     }
 
     #[test]
-    fn a_question_for_tls_alone_is_no_introduction() {
-        for (speaks, asks) in [(Speaks::Server, 36), (Speaks::Client, 8)] {
-            let stranger = PendingLogin::new(speaks);
-            assert!(!stranger.has_said(asks - 1) && !stranger.has_said(1) && stranger.has_said(1));
+    fn tls_request_alone_does_not_start_a_login() {
+        for (first_sender, tls_request_len) in [(FirstSender::Server, 36), (FirstSender::Client, 8)] {
+            let login = PendingLogin::new(first_sender);
+            assert!(!login.record_sent(tls_request_len - 1) && !login.record_sent(1) && login.record_sent(1));
         }
     }
 }

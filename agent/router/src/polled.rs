@@ -1,4 +1,4 @@
-//! A socket on a [lane](crate::lane). It wakes nobody: the lane polls its session whenever the kernel tells of a change.
+//! A socket on a [`crate::worker`] thread. It registers no waker: the thread polls its session on each readiness event.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::Shutdown;
@@ -11,36 +11,34 @@ use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Reads of one turn: a dump holds the other sessions of its lane up for no longer than these take.
-const TURN: u8 = 8;
+/// Maximum reads per turn, so that a bulk transfer cannot starve the worker's other sessions.
+const READ_BUDGET: u8 = 8;
 
-/// The kernel tells of each change once, so it remembers what is left to read.
+/// Events are edge-triggered, so the socket remembers whether data may be left to read.
 pub(crate) struct Polled {
     socket: TcpStream,
     may_have_bytes: bool,
-    /// An end or an error waits behind the last byte.
-    has_end: bool,
-    /// Asked for in this turn.
+    /// An EOF or an error follows the last byte.
+    is_closed: bool,
+    /// Reads attempted in this turn.
     reads: u8,
 }
 
-// === impl Polled ===
-
 impl Polled {
-    /// Takes it from its runtime.
+    /// Detaches the socket from the Tokio runtime.
     pub(crate) fn new(stream: tokio::net::TcpStream) -> io::Result<Self> {
-        Ok(Self { socket: TcpStream::from_std(stream.into_std()?), may_have_bytes: false, has_end: false, reads: 0 })
+        Ok(Self { socket: TcpStream::from_std(stream.into_std()?), may_have_bytes: false, is_closed: false, reads: 0 })
     }
 
-    /// What has come before is told at once.
-    pub(crate) fn watch(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
+    /// Data that arrived earlier triggers an event immediately.
+    pub(crate) fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         registry.register(&mut self.socket, token, Interest::READABLE | Interest::WRITABLE)
     }
 
-    /// An event that is not true costs reads that find nothing.
-    pub(crate) fn hear(&mut self, event: &Event) {
-        self.has_end |= event.is_read_closed() || event.is_error();
-        self.may_have_bytes |= event.is_readable() || self.has_end;
+    /// A spurious event costs only an empty read.
+    pub(crate) fn on_event(&mut self, event: &Event) {
+        self.is_closed |= event.is_read_closed() || event.is_error();
+        self.may_have_bytes |= event.is_readable() || self.is_closed;
     }
 
     /// The next read asks the kernel, even if no event has announced data yet.
@@ -48,9 +46,9 @@ impl Polled {
         self.may_have_bytes = true;
     }
 
-    /// Whether it needs another turn, of which no event will tell.
+    /// Resets the read budget. Returns whether it ran out: the socket then needs another turn, which no event will trigger.
     pub(crate) fn end_turn(&mut self) -> bool {
-        std::mem::take(&mut self.reads) > TURN
+        std::mem::take(&mut self.reads) > READ_BUDGET
     }
 }
 
@@ -63,19 +61,19 @@ impl AsFd for Polled {
 impl AsyncRead for Polled {
     fn poll_read(mut self: Pin<&mut Self>, _: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.reads += u8::from(self.may_have_bytes);
-        if !self.may_have_bytes || self.reads > TURN {
+        if !self.may_have_bytes || self.reads > READ_BUDGET {
             return Poll::Pending;
         }
-        let read = at_once(self.socket.read(buffer.initialize_unfilled())).map_ok(|bytes| buffer.advance(bytes));
-        // Less than there was room for is all there was: no second call to learn that.
-        self.may_have_bytes = read.is_ready() && (buffer.remaining() == 0 || self.has_end);
+        let read = to_poll(self.socket.read(buffer.initialize_unfilled())).map_ok(|bytes| buffer.advance(bytes));
+        // A short read means that the socket is drained, which saves a second system call.
+        self.may_have_bytes = read.is_ready() && (buffer.remaining() == 0 || self.is_closed);
         read
     }
 }
 
 impl AsyncWrite for Polled {
     fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        at_once(self.socket.write(bytes))
+        to_poll(self.socket.write(bytes))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -84,14 +82,14 @@ impl AsyncWrite for Polled {
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(match self.socket.shutdown(Shutdown::Write) {
-            // The peer has gone altogether: the other way finds out how.
+            // The peer has fully disconnected. The opposite direction detects whether by a close or a reset.
             Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(()),
-            told => told,
+            result => result,
         })
     }
 }
 
-fn at_once(result: io::Result<usize>) -> Poll<io::Result<usize>> {
+fn to_poll(result: io::Result<usize>) -> Poll<io::Result<usize>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
         result => Poll::Ready(result),

@@ -1,5 +1,5 @@
-//! Copies between two streams, and holds memory only for bytes that the other side does not take yet: thousands of sessions are idle most
-//! of the time, and the agent's memory is small.
+//! Copies between two streams, and buffers only the bytes that the receiver has not accepted yet. Thousands of sessions are idle
+//! most of the time, and the agent has little memory.
 
 use std::cell::RefCell;
 use std::io;
@@ -8,52 +8,54 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Bytes read at once.
-const CHUNK: usize = 16 * 1024;
+/// Maximum bytes per read.
+const CHUNK_SIZE: usize = 16 * 1024;
 
 thread_local! {
-    /// Used within one poll, by whichever session is polled.
-    static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; CHUNK]);
+    /// Shared by the thread's sessions. Each uses it only within one poll.
+    static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; CHUNK_SIZE]);
 }
 
-/// One direction.
 #[derive(Default)]
 struct Direction {
-    /// Read and not yet taken by the other side.
-    left: Vec<u8>,
-    /// So many of them are written.
+    /// Bytes that were read, but not yet accepted by the receiver.
+    pending: Vec<u8>,
+    /// How many bytes of `pending` have been written.
     written: usize,
-    /// The sender is done.
-    ended: bool,
-    /// And the receiver was told.
-    over: bool,
+    /// The sender has closed its side.
+    is_eof: bool,
+    /// The EOF has been forwarded to the receiver.
+    is_done: bool,
 }
 
-/// Copies both ways until both have ended, each side hearing of the other's end; or until the first error of either stream.
+/// Copies in both directions and forwards each EOF, until both directions have ended or either stream fails.
 pub(crate) struct Relay<S> {
-    pub(crate) one: S,
-    pub(crate) other: S,
-    there: Direction,
-    back: Direction,
+    pub(crate) client: S,
+    pub(crate) server: S,
+    to_server: Direction,
+    to_client: Direction,
 }
-
-// === impl Relay ===
 
 impl<S> Relay<S> {
-    pub(crate) fn new(one: S, other: S) -> Self {
-        Self { one, other, there: Direction::default(), back: Direction::default() }
+    pub(crate) fn new(client: S, server: S) -> Self {
+        Self { client, server, to_server: Direction::default(), to_client: Direction::default() }
     }
 
-    /// Goes on where it is, by another kind of streams.
-    pub(crate) fn try_map<T>(self, change: impl Fn(S) -> io::Result<T>) -> io::Result<Relay<T>> {
-        Ok(Relay { one: change(self.one)?, other: change(self.other)?, there: self.there, back: self.back })
+    /// Converts both streams to another type, keeping the buffered bytes.
+    pub(crate) fn try_map<T>(self, convert: impl Fn(S) -> io::Result<T>) -> io::Result<Relay<T>> {
+        Ok(Relay {
+            client: convert(self.client)?,
+            server: convert(self.server)?,
+            to_server: self.to_server,
+            to_client: self.to_client,
+        })
     }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Relay<S> {
-    /// Copies from `other` to `one` only.
-    pub(crate) fn poll_back(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.back.poll(context, &mut self.other, &mut self.one)
+    /// Copies from the server to the client only.
+    pub(crate) fn poll_to_client(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.to_client.poll(context, &mut self.server, &mut self.client)
     }
 }
 
@@ -61,14 +63,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Future for Relay<S> {
     type Output = io::Result<()>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { one, other, there, back } = self.get_mut();
-        let there = there.poll(context, one, other)?;
-        let back = back.poll(context, other, one)?;
-        if there.is_ready() && back.is_ready() { Poll::Ready(Ok(())) } else { Poll::Pending }
+        let Self { client, server, to_server, to_client } = self.get_mut();
+        let to_server = to_server.poll(context, client, server)?;
+        let to_client = to_client.poll(context, server, client)?;
+        if to_server.is_ready() && to_client.is_ready() { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 }
-
-// === impl Direction ===
 
 impl Direction {
     fn poll(
@@ -77,26 +77,26 @@ impl Direction {
         from: &mut (impl AsyncRead + Unpin),
         to: &mut (impl AsyncWrite + Unpin),
     ) -> Poll<io::Result<()>> {
-        while !self.over {
-            while self.written < self.left.len() {
-                match ready!(Pin::new(&mut *to).poll_write(context, &self.left[self.written..]))? {
+        while !self.is_done {
+            while self.written < self.pending.len() {
+                match ready!(Pin::new(&mut *to).poll_write(context, &self.pending[self.written..]))? {
                     0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                    more => self.written += more,
+                    count => self.written += count,
                 }
             }
-            (self.left, self.written) = (Vec::new(), 0);
-            if self.ended {
+            (self.pending, self.written) = (Vec::new(), 0);
+            if self.is_eof {
                 ready!(Pin::new(&mut *to).poll_shutdown(context))?;
-                self.over = true;
+                self.is_done = true;
             } else {
-                ready!(BUFFER.with_borrow_mut(|buffer| self.pass(context, from, to, buffer)))?;
+                ready!(BUFFER.with_borrow_mut(|buffer| self.copy_chunk(context, from, to, buffer)))?;
             }
         }
         Poll::Ready(Ok(()))
     }
 
-    /// Reads once, and writes what is taken at once.
-    fn pass(
+    /// Reads once, writes what the receiver accepts without blocking, and buffers the rest.
+    fn copy_chunk(
         &mut self,
         context: &mut Context<'_>,
         from: &mut (impl AsyncRead + Unpin),
@@ -107,14 +107,14 @@ impl Direction {
         ready!(Pin::new(from).poll_read(context, &mut read))?;
         let bytes = read.filled();
         if bytes.is_empty() {
-            self.ended = true;
+            self.is_eof = true;
             return Poll::Ready(Ok(()));
         }
-        let taken = match Pin::new(to).poll_write(context, bytes) {
-            Poll::Ready(taken) => taken?,
+        let written = match Pin::new(to).poll_write(context, bytes) {
+            Poll::Ready(written) => written?,
             Poll::Pending => 0,
         };
-        self.left = bytes[taken..].to_vec();
+        self.pending = bytes[written..].to_vec();
         Poll::Ready(Ok(()))
     }
 }
@@ -125,29 +125,29 @@ mod tests {
 
     use super::*;
 
-    /// The pipes are smaller than what goes through: each side has to wait for the other.
+    /// The pipes are smaller than the payload, so each side has to wait for the other.
     #[tokio::test]
-    async fn all_bytes_arrive_in_order_and_each_side_hears_of_the_others_end() {
-        let ((mut client, near), (far, mut server)) = (duplex(1000), duplex(700));
-        let relayed = tokio::spawn(Relay::new(near, far));
+    async fn relay_forwards_all_bytes_in_order_and_eof_in_both_directions() {
+        let ((mut client, client_side), (server_side, mut server)) = (duplex(1000), duplex(700));
+        let relayed = tokio::spawn(Relay::new(client_side, server_side));
         let sent: Vec<u8> = (0..300_000_u32).map(|number| (number % 251) as u8).collect();
         let expected = sent.clone();
         let serve = async {
-            let mut got = Vec::new();
-            server.read_to_end(&mut got).await.expect("read until the client's end");
-            server.write_all(&got[..50_000]).await.expect("answer after it");
+            let mut received = Vec::new();
+            server.read_to_end(&mut received).await.expect("read until the client's end");
+            server.write_all(&received[..50_000]).await.expect("answer after it");
             server.shutdown().await.expect("end");
-            got
+            received
         };
-        let ask = async {
+        let request = async {
             client.write_all(&sent).await.expect("send");
             client.shutdown().await.expect("end");
-            let mut answer = Vec::new();
-            client.read_to_end(&mut answer).await.expect("read the answer");
-            answer
+            let mut reply = Vec::new();
+            client.read_to_end(&mut reply).await.expect("read the answer");
+            reply
         };
-        let (got, answer) = tokio::join!(serve, ask);
-        assert!(got == expected && answer == expected[..50_000]);
+        let (received, reply) = tokio::join!(serve, request);
+        assert!(received == expected && reply == expected[..50_000]);
         relayed.await.expect("the task").expect("a clean end");
     }
 }

@@ -3,16 +3,16 @@
 use regent_core::message::Announce;
 use regent_core::{Epoch, MemberId};
 
-/// The fencing token (generation, epoch), in the order in which nobody goes back.
+/// The fencing token, ordered by generation and then epoch. No component returns to an older token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token {
-    /// Raised only by a forced new cluster.
+    /// Increases only with a forced recovery from quorum loss.
     pub generation: u64,
     /// The newest epoch known.
     pub epoch: Epoch,
 }
 
-/// Where connections go. The default holds everybody: nothing is known yet.
+/// Where connections go. The default route has no primary, so all connections are held.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Route {
     /// The newest fencing token that the agent knows.
@@ -21,7 +21,8 @@ pub struct Route {
     pub primary: Option<(MemberId, String)>,
     /// Whether the primary is writable now; new read-write connections are held until it is.
     pub writable: bool,
-    /// Its commits wait for a replica that has yet to log in: but for the first few, new read-write connections are held meanwhile.
+    /// The primary's commits wait for a replica that has not connected yet. All but the first few new read-write connections are
+    /// held meanwhile.
     pub awaits_replica: bool,
     /// The primary is not writable because a planned demotion is running. Established sessions stay open.
     pub demoting: bool,
@@ -29,11 +30,9 @@ pub struct Route {
     pub may_resume: bool,
     /// `host:port` of the servers that may serve the read-only port.
     pub replicas: Vec<String>,
-    /// No confirmation of a majority for a lease: refuse new connections on both ports, cut the existing ones.
+    /// No quorum was confirmed for one lease. Both ports refuse new connections and close existing ones.
     pub refuse: bool,
 }
-
-// === impl Route ===
 
 impl Route {
     /// The address for read-write connections, if there is one now.
@@ -48,8 +47,8 @@ impl Route {
         self.writable || self.demoting || self.may_resume
     }
 
-    /// This route after an announcement of the same or a newer token; `None` if the announcement is older. Replicas stay
-    /// within one epoch and are forgotten with it: one of them may be the new primary.
+    /// This route with an announcement applied, or `None` if the announcement's token is older. A newer token clears the
+    /// replicas, because one of them may be the new primary.
     #[must_use]
     pub fn announced(&self, announce: &Announce) -> Option<Self> {
         let token = Token { generation: announce.generation, epoch: announce.epoch };

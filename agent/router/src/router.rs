@@ -9,59 +9,53 @@ use std::time::Duration;
 
 use prometheus::Registry;
 use regent_access::{AllowList, Network};
-use regent_connlimit::{Limiter, Limits, Seats, Yields};
+use regent_connlimit::{Eviction, Limiter, Limits, LoginSlots};
 use regent_net::DnsCache;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::connection::{Kind, Port};
-use crate::lanes::Lanes;
+use crate::connection::{Port, PortKind};
 use crate::listener::{accept, listen};
 use crate::metrics::RouterMetrics;
-use crate::origins::Origins;
-use crate::pending_login::{SEATS, Speaks};
+use crate::pending_login::{FirstSender, LOGIN_SLOTS};
 use crate::prefetch;
+use crate::proxy_protocol::ProxyHeaders;
 use crate::route::Route;
-use crate::table::{Stale, Table};
+use crate::table::{Rejection, Table};
+use crate::worker_pool::WorkerPool;
 
 /// How long a stopping router waits for its tasks.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Options of the router.
 #[derive(Clone, Debug)]
 pub struct RouterOptions {
     /// Listens for connections to the primary.
     pub read_write: SocketAddr,
     /// Listens for connections to replicas.
     pub read_only: Option<SocketAddr>,
-    /// Who begins: a client that has to, and says nothing, reaches no server.
-    pub speaks: Speaks,
+    /// Which side sends first. If it is the client, the router connects to a server only after the client's first message.
+    pub speaks: FirstSender,
     /// How long a new connection is held while there is no server for it.
     pub hold: Duration,
-    /// Most connections, held ones included, both ports together. Beyond it clients that have not said a word yet give way to those of
-    /// other addresses.
+    /// Maximum connections on both ports together, including held ones. At the limit, clients that have not started to log in are
+    /// evicted in favour of clients from other addresses.
     pub max_connections: usize,
-    /// Most held connections, both ports together; shared out between addresses in the same way.
+    /// Maximum held connections on both ports together. They are shared between addresses in the same way.
     pub max_held: usize,
-    /// Whether servers may be told from where clients come ([`RouterHandle::tell_origins`]): sessions of clients that say it themselves are
-    /// ended.
+    /// Enables the PROXY protocol ([`RouterHandle::set_proxy_protocol_servers`]). Clients that send their own PROXY header are
+    /// disconnected.
     pub tells_origins: bool,
 }
 
 /// The router did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum RouterError {
-    /// An address is taken or not ours.
+    /// The address is in use, or does not belong to this host.
     #[error("cannot open router port {address}: {source}: choose a free address for it in the configuration")]
-    Listen {
-        /// Which.
-        address: SocketAddr,
-        /// What the kernel said.
-        source: io::Error,
-    },
-    /// Two routers in one registry.
+    Listen { address: SocketAddr, source: io::Error },
+    /// The registry already has a router's metrics.
     #[error("register the router's metrics: {0}")]
     Metrics(#[from] prometheus::Error),
 }
@@ -76,29 +70,25 @@ pub struct Router {
     tasks: TaskTracker,
 }
 
-/// Tells the router where connections go.
+/// Updates the route of a running router.
 #[derive(Clone, Debug)]
 pub struct RouterHandle {
     table: Arc<watch::Sender<Arc<Table>>>,
-    origins: Arc<Origins>,
-    lanes: Arc<Lanes>,
+    proxy_headers: Arc<ProxyHeaders>,
+    workers: Arc<WorkerPool>,
 }
 
-// === impl RouterOptions ===
-
 impl RouterOptions {
-    /// Defaults for a listener at `read_write`: connections are held for 10 s, at most 1000 of 4000.
+    /// Defaults: at most 4000 connections, of which 1000 may be held, for 10 s each.
     #[must_use]
     pub fn new(read_write: SocketAddr) -> Self {
-        let (speaks, hold) = (Speaks::Server, Duration::from_secs(10));
+        let (speaks, hold) = (FirstSender::Server, Duration::from_secs(10));
         Self { read_write, read_only: None, speaks, hold, max_connections: 4000, max_held: 1000, tells_origins: false }
     }
 }
 
-// === impl Router ===
-
 impl Router {
-    /// Opens the ports and accepts at once; everybody is held until the first [`RouterHandle::set`]. Call it within a runtime.
+    /// Opens the ports and starts accepting. Connections are held until the first [`RouterHandle::set`]. Needs a Tokio runtime.
     ///
     /// # Errors
     /// When a port cannot be opened or the metrics are registered already.
@@ -107,17 +97,11 @@ impl Router {
     }
 
     /// Like [`Self::start`], but resolves the servers' names through `dns`.
-    ///
-    /// # Errors
-    /// As for [`Self::start`].
     pub fn start_with_dns(options: RouterOptions, registry: &Registry, dns: Arc<DnsCache>) -> Result<Self, RouterError> {
         Self::start_for_clients(options, registry, dns, Network::everywhere())
     }
 
     /// Like [`Self::start_with_dns`], but accepts only clients in these networks.
-    ///
-    /// # Errors
-    /// As for [`Self::start`].
     pub fn start_for_clients(
         options: RouterOptions,
         registry: &Registry,
@@ -129,14 +113,15 @@ impl Router {
         let (sender, table) = watch::channel(Arc::new(Table::default()));
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
-        let lanes = Arc::new(Lanes::new(stop.clone(), tasks.clone()));
-        // An address may have them all, for pools are large: but who has fewer takes from who has most.
-        let doors = |all| Limiter::new(Limits { all, each: all, yields: Yields::Newest });
-        let (connections, places) = (doors(options.max_connections), doors(options.max_held));
-        let origins = Arc::<Origins>::default();
+        let workers = Arc::new(WorkerPool::new(stop.clone(), tasks.clone()));
+        // One address may use every slot, because pools are large. At the limit, an address with fewer evicts the one with the
+        // most.
+        let limiter = |all| Limiter::new(Limits { all, each: all, yields: Eviction::Newest });
+        let (connections, hold_limiter) = (limiter(options.max_connections), limiter(options.max_held));
+        let proxy_headers = Arc::<ProxyHeaders>::default();
         tasks.spawn({
-            let (keep, stop) = (prefetch::run(Arc::clone(&dns), table.clone()), stop.clone());
-            async move { stop.run_until_cancelled(keep).await }
+            let (prefetching, stop) = (prefetch::run(Arc::clone(&dns), table.clone()), stop.clone());
+            async move { stop.run_until_cancelled(prefetching).await }
         });
         let port = |kind, name| {
             Arc::new(Port {
@@ -144,15 +129,15 @@ impl Router {
                 kind,
                 table: table.clone(),
                 dns: Arc::clone(&dns),
-                origins: Arc::clone(&origins),
-                tells_origins: options.tells_origins,
-                speaks: options.speaks,
-                places: Arc::clone(&places),
-                // Of each port its own: a replica that does not answer keeps nobody from the primary.
-                seats: Seats::new(SEATS),
-                patience: options.hold,
+                proxy_headers: Arc::clone(&proxy_headers),
+                proxy_protocol: options.tells_origins,
+                first_sender: options.speaks,
+                hold_limiter: Arc::clone(&hold_limiter),
+                // Each port has its own login slots, so an unresponsive replica cannot block logins to the primary.
+                login_slots: LoginSlots::new(LOGIN_SLOTS),
+                hold_timeout: options.hold,
                 metrics: metrics.port(name),
-                turn: AtomicUsize::new(0),
+                next_replica: AtomicUsize::new(0),
                 stop: stop.clone(),
             })
         };
@@ -161,20 +146,25 @@ impl Router {
         let read_only_address = read_only.as_ref().map(|(_, address)| *address);
         tasks.spawn(accept(
             listener,
-            port(Kind::ReadWrite, "read_write"),
+            port(PortKind::ReadWrite, "read_write"),
             Arc::clone(&connections),
             tasks.clone(),
-            Arc::clone(&lanes),
+            Arc::clone(&workers),
         ));
         if let Some((listener, _)) = read_only {
-            tasks.spawn(accept(listener, port(Kind::ReadOnly, "read_only"), connections, tasks.clone(), Arc::clone(&lanes)));
+            tasks.spawn(accept(
+                listener,
+                port(PortKind::ReadOnly, "read_only"),
+                connections,
+                tasks.clone(),
+                Arc::clone(&workers),
+            ));
         }
         tracing::info!(%read_write, read_only = ?read_only_address, "router listens");
-        let handle = RouterHandle { table: Arc::new(sender), origins, lanes };
+        let handle = RouterHandle { table: Arc::new(sender), proxy_headers, workers };
         Ok(Self { handle, read_write, read_only: read_only_address, stop, tasks })
     }
 
-    /// What drives this router.
     #[must_use]
     pub fn handle(&self) -> RouterHandle {
         self.handle.clone()
@@ -192,24 +182,24 @@ impl Router {
         self.read_only
     }
 
-    /// Stops accepting, cuts all connections and waits at most a second for their end.
+    /// Stops accepting, resets all connections and waits at most a second for them to close.
     pub async fn shutdown(self) {
-        self.end();
+        self.signal_stop();
         if tokio::time::timeout(STOP_TIMEOUT, self.tasks.wait()).await.is_err() {
             tracing::warn!("router tasks did not stop in time");
         }
     }
 
-    fn end(&self) {
+    fn signal_stop(&self) {
         self.stop.cancel();
-        self.handle.lanes.cut();
+        self.handle.workers.close_cancelled();
         self.tasks.close();
     }
 }
 
 impl Drop for Router {
     fn drop(&mut self) {
-        self.end();
+        self.signal_stop();
     }
 }
 
@@ -220,51 +210,48 @@ fn open(address: SocketAddr) -> Result<(TcpListener, SocketAddr), RouterError> {
     Ok((listener, local))
 }
 
-// === impl RouterHandle ===
-
 impl RouterHandle {
-    /// Takes a new route at once; false when it is older than the current one, or names a second primary for its epoch.
-    /// Within one token the last call counts.
+    /// Applies a new route immediately. Returns false if it is older than the current one, or names a second primary for its
+    /// epoch. For the same token, the last call wins.
     pub fn set(&self, route: Route) -> bool {
-        let mut cuts = Vec::new();
-        let mut taken = true;
+        let mut to_cancel = Vec::new();
+        let mut accepted = true;
         self.table.send_if_modified(|table| {
             if table.route == route {
                 return false;
             }
             let token = route.token;
-            match table.after(route) {
-                Ok((next, ended)) => {
-                    cuts = ended;
+            match table.with_route(route) {
+                Ok((next, obsolete)) => {
+                    to_cancel = obsolete;
                     *table = Arc::new(next);
                     true
                 }
-                Err(Stale::Older) => {
-                    taken = false;
+                Err(Rejection::OlderToken) => {
+                    accepted = false;
                     false
                 }
-                Err(Stale::OtherPrimary) => {
+                Err(Rejection::OtherPrimary) => {
                     tracing::error!(epoch = %token.epoch, "a second primary for one epoch was refused");
-                    taken = false;
+                    accepted = false;
                     false
                 }
             }
         });
-        // After the new table is visible: who is cut finds the new route when it asks again.
-        cuts.iter().for_each(CancellationToken::cancel);
-        if !cuts.is_empty() {
-            self.lanes.cut();
+        // Cancel only after the new table is visible, so that a client that reconnects gets the new route.
+        to_cancel.iter().for_each(CancellationToken::cancel);
+        if !to_cancel.is_empty() {
+            self.workers.close_cancelled();
         }
-        taken
+        accepted
     }
 
-    /// These servers (`host:port`) are told from where each new client comes. Others must not be: they would end its session. With
-    /// [`RouterOptions::tells_origins`] only, else clients could tell them anything.
-    pub fn tell_origins(&self, servers: BTreeSet<String>) {
-        self.origins.set(servers);
+    /// Sets the servers (`host:port`) that get a PROXY header. A server that expects none would close the session. Use this only
+    /// with [`RouterOptions::tells_origins`], or clients could forge a header.
+    pub fn set_proxy_protocol_servers(&self, servers: BTreeSet<String>) {
+        self.proxy_headers.set(servers);
     }
 
-    /// The current route.
     #[must_use]
     pub fn route(&self) -> Route {
         self.table.borrow().route.clone()

@@ -1,5 +1,5 @@
-//! A client with its server, until one of them ends or the route changes. It may be idle for days, beside thousands of others: what only
-//! its first moment needs is in [`Session::begin`].
+//! A client connected to its server, until either side closes or the route changes. Thousands of sessions may be idle for days,
+//! so state that only the login needs is local to [`Session::begin`].
 
 use std::io;
 use std::os::fd::AsFd;
@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use regent_connlimit::{Seat, Slot};
+use regent_connlimit::{LoginSlot, Slot};
 use regent_net::Gauged;
 use regent_net::socket::{mark_orderly, mark_reset, prepare};
 use tokio::net::TcpStream;
@@ -16,117 +16,116 @@ use tokio_util::sync::CancellationToken;
 use crate::connection::Port;
 use crate::counted::Counted;
 use crate::metrics::Refusal;
-use crate::origins::Beginning;
 use crate::pending_login::PendingLogin;
 use crate::polled::Polled;
+use crate::proxy_protocol::HeaderDetector;
 use crate::relay::Relay;
 
-/// A server that has taken the connection.
-pub(crate) struct Reached {
+/// An established connection to a server.
+pub(crate) struct Upstream {
     pub(crate) server: TcpStream,
-    /// Ends the connections to it.
-    pub(crate) cut: CancellationToken,
+    /// Cancelled when the route no longer includes this server.
+    pub(crate) cancel: CancellationToken,
 }
 
-/// Both sides are reset when it is dropped, unless they have ended it themselves.
+/// Dropping a session resets both connections, unless the peers have closed them cleanly.
 pub(crate) struct Session<S> {
     port: Arc<Port>,
     relay: Relay<Counted<S>>,
-    cut: CancellationToken,
-    place: Slot,
+    cancel: CancellationToken,
+    slot: Slot,
     open: Gauged,
 }
 
-/// How a session's turn on its lane has ended.
+/// The outcome of a session's turn on its worker.
 pub(crate) enum Turn {
-    /// For the kernel.
-    Waits,
+    /// The session waits for a readiness event.
+    Blocked,
     /// There is more to copy.
     Unfinished,
-    Over,
+    Closed,
 }
 
-// === impl Session ===
-
 impl Session<TcpStream> {
-    /// Copies both ways until the client has said who it is. `None`: it has ended before.
+    /// Relays until the client has started to log in. Returns `None` if the session ends first.
     pub(crate) async fn begin(
         port: &Arc<Port>,
         client: TcpStream,
-        Reached { server, cut }: Reached,
-        place: Slot,
-        seat: Option<Seat>,
+        Upstream { server, cancel }: Upstream,
+        slot: Slot,
+        login_slot: Option<LoginSlot>,
     ) -> Option<Self> {
         prepare(&server);
         mark_reset(&client);
         mark_reset(&server);
-        let stranger = Arc::new(PendingLogin::new(port.speaks));
-        let client = Counted::to_client(client, &port.metrics.bytes_out, &stranger);
-        let server = Counted::to_server(server, &port.metrics.bytes_in, &stranger, port.tells_origins.then(Beginning::default));
+        let login = Arc::new(PendingLogin::new(port.first_sender));
+        let client = Counted::to_client(client, &port.metrics.bytes_out, &login);
+        let server =
+            Counted::to_server(server, &port.metrics.bytes_in, &login, port.proxy_protocol.then(HeaderDetector::default));
         let (relay, open) = (Relay::new(client, server), Gauged::new(&port.metrics.open));
-        let mut session = Self { port: Arc::clone(port), relay, cut, place, open };
+        let mut session = Self { port: Arc::clone(port), relay, cancel, slot, open };
         tokio::select! {
             biased;
-            () = stranger.overstays(seat.as_ref()) => port.metrics.refused(Refusal::Silent),
-            () = session.cut.cancelled() => port.metrics.cut.inc(),
+            () = login.evicted(login_slot.as_ref()) => port.metrics.count_refused(Refusal::LoginTimeout),
+            () = session.cancel.cancelled() => port.metrics.cut.inc(),
             () = port.stop.cancelled() => {}
-            () = session.place.sent_away() => port.metrics.refused(Refusal::TooMany),
-            result = &mut session.relay => session.ended(result),
-            // After the relay, which learns it.
-            () = stranger.is_known() => {
-                if session.place.keep() {
+            () = session.slot.evicted() => port.metrics.count_refused(Refusal::TooMany),
+            result = &mut session.relay => session.finish(result),
+            // Must be polled after the relay, which updates the login's progress.
+            () = login.started() => {
+                if session.slot.try_set_active() {
                     return Some(session);
                 }
-                port.metrics.refused(Refusal::TooMany);
+                port.metrics.count_refused(Refusal::TooMany);
             }
         }
         None
     }
 
-    /// Takes it from the runtime, with the bytes that are under way.
-    pub(crate) fn for_lane(self) -> io::Result<Session<Polled>> {
-        let Self { port, relay, cut, place, open } = self;
-        Ok(Session { port, relay: relay.try_map(|side| side.try_map(Polled::new))?, cut, place, open })
+    /// Detaches the session from the Tokio runtime, keeping its buffered bytes.
+    pub(crate) fn into_polled(self) -> io::Result<Session<Polled>> {
+        let Self { port, relay, cancel, slot, open } = self;
+        Ok(Session { port, relay: relay.try_map(|side| side.try_map(Polled::new))?, cancel, slot, open })
     }
 }
 
 impl Session<Polled> {
     pub(crate) fn sockets(&mut self) -> [&mut Polled; 2] {
-        [&mut self.relay.one.stream, &mut self.relay.other.stream]
+        [&mut self.relay.client.stream, &mut self.relay.server.stream]
     }
 
-    /// Copies both ways what can be copied at once. No deadline: the kernel ends it when a peer is dead.
-    pub(crate) fn turn(&mut self) -> Turn {
+    /// Copies in both directions without blocking. There is no deadline: the kernel closes the connection to a dead peer.
+    pub(crate) fn run_turn(&mut self) -> Turn {
         if let Poll::Ready(result) = Pin::new(&mut self.relay).poll(&mut Context::from_waker(Waker::noop())) {
-            self.ended(result);
-            return Turn::Over;
+            self.finish(result);
+            return Turn::Closed;
         }
-        if self.sockets().map(Polled::end_turn).contains(&true) { Turn::Unfinished } else { Turn::Waits }
+        if self.sockets().map(Polled::end_turn).contains(&true) { Turn::Unfinished } else { Turn::Blocked }
     }
 
     pub(crate) fn review_timeouts(&mut self) {
-        self.relay.one.review_timeout();
-        self.relay.other.review_timeout();
+        self.relay.client.review_timeout();
+        self.relay.server.review_timeout();
     }
 
-    /// Whether the route still leads to its server. If not it is counted as cut, and is to be dropped.
-    pub(crate) fn goes_on(&mut self) -> bool {
-        let is_cut = self.cut.is_cancelled();
-        if is_cut {
+    /// Returns whether the route still includes the server. If not, counts the session as closed, and the caller must drop it.
+    pub(crate) fn check_route(&mut self) -> bool {
+        let is_cancelled = self.cancel.is_cancelled();
+        if is_cancelled {
             // The reply to a last commit may still be in the server's socket.
-            self.relay.other.stream.expect_bytes();
-            let _closes_anyway = self.relay.poll_back(&mut Context::from_waker(Waker::noop()));
+            self.relay.server.stream.expect_bytes();
+            let _closes_anyway = self.relay.poll_to_client(&mut Context::from_waker(Waker::noop()));
             self.port.metrics.cut.inc();
         }
-        !is_cut
+        !is_cancelled
     }
 }
 
 impl<S: AsFd> Session<S> {
-    fn ended(&self, result: io::Result<()>) {
+    fn finish(&self, result: io::Result<()>) {
         match result {
-            Ok(()) => [&self.relay.one.stream, &self.relay.other.stream].into_iter().for_each(mark_orderly),
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => self.port.metrics.refused(Refusal::OwnHeader),
+            Ok(()) => [&self.relay.client.stream, &self.relay.server.stream].into_iter().for_each(mark_orderly),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => self.port.metrics.count_refused(Refusal::ProxyHeader),
             Err(_) => {}
         }
     }

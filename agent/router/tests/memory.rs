@@ -1,4 +1,4 @@
-//! What idle sessions cost. A process of its own: nothing else takes memory meanwhile.
+//! Measures the memory of idle sessions. It runs in its own process, so that no other test affects the result.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ fn resident_kib() -> usize {
 }
 
 #[tokio::test]
-async fn idle_sessions_hold_no_buffers_and_share_a_few_threads_which_end_with_the_router() {
+async fn idle_sessions_use_little_memory_and_workers_stop_with_the_router() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("listen");
     let address = listener.local_addr().expect("bound").to_string();
     let registry = Registry::new();
@@ -29,7 +29,7 @@ async fn idle_sessions_hold_no_buffers_and_share_a_few_threads_which_end_with_th
     let mut open = Vec::new();
     let mut before = 0;
     for number in 0..SESSIONS + 20 {
-        // The first ones make what is made once.
+        // The first sessions are a warm-up for one-time allocations.
         if number == 20 {
             before = resident_kib();
         }
@@ -42,25 +42,25 @@ async fn idle_sessions_hold_no_buffers_and_share_a_few_threads_which_end_with_th
         client.read_exact(&mut bytes).await.expect("it arrives");
         open.push((client, server));
     }
-    let each = (resident_kib() - before) * 1024 / SESSIONS;
-    println!("{each} bytes a session, with both of its ends in this process");
-    assert!(each < 10_000, "{each} bytes a session");
-    until_lanes(std::thread::available_parallelism().map_or(1, usize::from).min(4)).await;
+    let per_session = (resident_kib() - before) * 1024 / SESSIONS;
+    println!("{per_session} bytes a session, with both of its ends in this process");
+    assert!(per_session < 10_000, "{per_session} bytes a session");
+    wait_for_workers(std::thread::available_parallelism().map_or(1, usize::from).min(4)).await;
     router.shutdown().await;
-    until_lanes(0).await;
+    wait_for_workers(0).await;
 }
 
-/// Until so many threads carry sessions: the kernel learns of a name, and of an end, a moment later.
-async fn until_lanes(wanted: usize) {
-    let until = Instant::now() + Duration::from_secs(10);
+/// Waits for `wanted` relay threads. `/proc` shows a thread's name, and its exit, with a short delay.
+async fn wait_for_workers(wanted: usize) {
+    let deadline = Instant::now() + Duration::from_secs(10);
     loop {
         let threads = std::fs::read_dir("/proc/self/task").expect("the process's threads").flatten();
         let names = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
-        let lanes = names.filter(|name| name.starts_with("router-")).count();
-        if lanes == wanted {
+        let workers = names.filter(|name| name.starts_with("router-")).count();
+        if workers == wanted {
             return;
         }
-        assert_in_time!(Instant::now() < until, "{lanes} lanes, not {wanted}");
+        assert_in_time!(Instant::now() < deadline, "{workers} lanes, not {wanted}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use regent_core::builds::{Build, Builds};
-use regent_supervisor::protocol::{Ask, Done, Hello};
+use regent_supervisor::protocol::{Hello, Rpc, RpcReply};
 use regent_sys::build;
 
 use crate::shared::Shared;
@@ -24,11 +24,11 @@ pub(crate) fn note_supervisor(shared: &Shared, hello: &Hello) {
 
 pub(crate) async fn watch(shared: Arc<Shared>) {
     loop {
-        crate::tick::rest(INTERVAL).await;
+        crate::tick::sleep(INTERVAL).await;
         let is_replaced = build::is_replaced(std::process::id());
         shared.builds.send_modify(|builds| builds.agent_replaced = is_replaced);
         if let Some(host) = shared.host.get()
-            && let Ok(Done::Hello(hello)) = host.ask(Ask::hello(), INTERVAL).await
+            && let Ok(RpcReply::Hello(hello)) = host.ask(Rpc::hello(), INTERVAL).await
         {
             note_supervisor(&shared, &hello);
         }

@@ -6,14 +6,14 @@
 //!
 //! The loop waits only for its queue, so a hung disk, server or peer cannot delay a decision.
 
-mod act;
+mod dispatch;
 mod event;
+mod execute;
 mod handler;
 mod leadership;
 mod listener;
 mod outage;
 mod proxy_view;
-mod react;
 mod replicated_state;
 mod routing;
 mod span;
@@ -43,14 +43,13 @@ use crate::membership::leaving;
 use crate::shared::Shared;
 use crate::standby;
 
-/// Events of this member to itself that are taken in one turn of the loop.
-const LOCAL_MAX: usize = 64;
-/// Events that may wait for the loop.
-const QUEUE: usize = 1024;
-/// Orders and renewals that may wait for their answers.
-const WAITING_MAX: usize = 256;
+/// The most self-sent events handled in one loop iteration.
+const LOCAL_BATCH: usize = 64;
+const QUEUE_LEN: usize = 1024;
+/// The most orders, and the most renewals, that may await a reply.
+const PENDING_MAX: usize = 256;
 /// The loop ticks at least twice in this time while the process runs.
-const OWN_STALL: Duration = pace::REST.saturating_mul(3);
+const STALL_THRESHOLD: Duration = pace::IDLE_TICK.saturating_mul(3);
 
 /// The loop's own state.
 pub(crate) struct Runtime {
@@ -59,194 +58,190 @@ pub(crate) struct Runtime {
     member: Member,
     coordinator: Option<(u64, Coordinator)>,
     engine: Option<Arc<dyn DatabaseEngine>>,
-    stand_by: Option<Arc<standby::Standby>>,
-    state: watch::Receiver<regent_consensus::Agreed>,
-    plain_state: watch::Sender<Arc<regent_core::ClusterState>>,
+    standby: Option<Arc<standby::Standby>>,
+    state: watch::Receiver<regent_consensus::AppliedState>,
+    state_tx: watch::Sender<Arc<regent_core::ClusterState>>,
     leadership: watch::Receiver<regent_consensus::Leadership>,
     records: watch::Sender<(u64, Record)>,
-    switch: mpsc::Sender<act::SwitchRequest>,
-    local: VecDeque<Event>,
+    switch: mpsc::Sender<execute::SwitchRequest>,
+    local_events: VecDeque<Event>,
     next_token: u64,
-    answers: BTreeMap<u64, AnswerTo>,
-    renewals: BTreeMap<u64, RenewTo>,
-    /// Renewals that came before this leader could coordinate.
-    early: Vec<(Box<Renew>, RenewTo)>,
-    /// The leader that the member was told of, and its term.
+    pending_orders: BTreeMap<u64, OrderCaller>,
+    renewals: BTreeMap<u64, RenewCaller>,
+    /// Renewals that arrived before this leader's coordinator started.
+    early_renewals: Vec<(Box<Renew>, RenewCaller)>,
+    /// The Raft leader and term last passed to the member state machine.
     leader: Option<(MemberId, u64)>,
     exited: CancellationToken,
-    /// Cancelled when the running operation's goal is given up.
+    /// Cancelled when the running operation's goal is superseded.
     superseded: CancellationToken,
     routing: Routing,
     proxy_view: proxy_view::ProxyView,
     router: regent_router::RouterHandle,
     probes: BTreeMap<String, ProbeView>,
     /// See [`regent_core::view::MemberView::held_ms`].
-    held_ms: Option<u64>,
+    position_at_ms: Option<u64>,
     reclone_progress: Option<f64>,
     leader_view: Option<ClusterView>,
     create_proposed: Option<Clocks>,
-    described: Option<Clocks>,
+    info_proposed: Option<Clocks>,
     /// Since when Raft has run with other timings than the cluster's.
     raft_timings_differ: Option<Clocks>,
-    /// When the member took its last event.
-    stepped: Clocks,
+    last_step: Clocks,
     published: Option<Epoch>,
-    /// How a pod's member leaves; none elsewhere.
+    /// Only in a pod.
     departure: Option<Arc<leaving::Departure>>,
-    /// What is told to Kubernetes; none elsewhere.
-    outside: Option<crate::kubernetes::KubernetesReporter>,
+    kube: Option<crate::kubernetes::KubernetesReporter>,
     metrics: Arc<Metrics>,
     span: FailoverSpan,
     outage: outage::OutageLog,
     journal: Arc<crate::journal::Journal>,
-    wanted: Option<Clocks>,
-    fetched: Option<Clocks>,
+    snapshot_at: Option<Clocks>,
+    view_fetched_at: Option<Clocks>,
     done: bool,
 }
 
-/// Who waits for the answer to an order.
-enum AnswerTo {
+/// Where the reply to an order goes.
+enum OrderCaller {
     Peer(oneshot::Sender<Answer>),
-    Own(Ballot),
+    Local(Ballot),
 }
 
-/// Who waits for the answer to a renewal.
-enum RenewTo {
+/// Where the reply to a renewal goes.
+enum RenewCaller {
     Peer(oneshot::Sender<RenewReply>),
-    Own(Instant),
+    Local(Instant),
 }
-
-// === impl Runtime ===
 
 impl Runtime {
-    /// Turns until the agent may end.
-    pub(crate) async fn turn(mut self, mut events: mpsc::Receiver<Event>) {
-        let mut next = tokio::time::Instant::now();
-        self.take_state();
-        self.take_leadership();
-        // A leader whose loop has ended would renew nobody's lease: the loop goes on until the member has left the cluster.
-        while !self.done || self.departure.as_ref().is_some_and(|departure| !departure.is_over()) {
-            // No event puts a look at the clocks off.
-            next = next.min(tokio::time::Instant::now() + self.pace());
+    /// Runs until the agent may exit.
+    pub(crate) async fn run(mut self, mut events: mpsc::Receiver<Event>) {
+        let mut next_tick = tokio::time::Instant::now();
+        self.on_state();
+        self.on_leadership();
+        // The loop continues until the member has left the cluster, because a leader without it would renew no lease.
+        while !self.done || self.departure.as_ref().is_some_and(|departure| !departure.may_exit()) {
+            // Events never postpone a tick.
+            next_tick = next_tick.min(tokio::time::Instant::now() + self.tick_interval());
             tokio::select! {
-                () = std::future::ready(()), if !self.local.is_empty() => {}
+                () = std::future::ready(()), if !self.local_events.is_empty() => {}
                 Some(event) = events.recv() => {
-                    // An idle agent wakes to look at its server, and looks at the clocks with it.
-                    let has_looked = matches!(event, Event::StatusOf(_));
+                    // An idle agent wakes up to poll its server, and uses the same wakeup to tick.
+                    let is_poll = matches!(event, Event::StatusPolled(_));
                     self.handle(event);
-                    if has_looked {
-                        next = self.tick();
+                    if is_poll {
+                        next_tick = self.tick();
                     }
                 }
-                Ok(()) = self.state.changed() => self.take_state(),
-                Ok(()) = self.leadership.changed() => self.take_leadership(),
-                () = tokio::time::sleep_until(next) => next = self.tick(),
+                Ok(()) = self.state.changed() => self.on_state(),
+                Ok(()) = self.leadership.changed() => self.on_leadership(),
+                () = tokio::time::sleep_until(next_tick) => next_tick = self.tick(),
             }
-            // Not without end: whatever this member tells itself, others are heard too.
-            for _ in 0..LOCAL_MAX {
-                let Some(event) = self.local.pop_front() else { break };
+            // Bounded, so that self-sent events cannot starve the others.
+            for _ in 0..LOCAL_BATCH {
+                let Some(event) = self.local_events.pop_front() else { break };
                 self.handle(event);
             }
-            self.after();
+            self.after_step();
         }
     }
 
-    /// How long the loop may wait for events before it looks at the clocks.
-    fn pace(&self) -> Duration {
-        let pace = pace::of(&self.member, self.coordinator.as_ref().map(|(_, coordinator)| coordinator), clock::now());
-        if self.routing.holds_crowd() {
-            return pace.min(pace::TICK);
+    /// How long the loop may wait for events before it ticks.
+    fn tick_interval(&self) -> Duration {
+        let interval = pace::next_tick(&self.member, self.coordinator.as_ref().map(|(_, coordinator)| coordinator), clock::now());
+        if self.routing.is_holding_clients() {
+            return interval.min(pace::TICK);
         }
-        if self.is_looked_at() { pace.min(status::FETCH) } else { pace }
+        if self.is_watched() { interval.min(status::FETCH_INTERVAL) } else { interval }
     }
 
-    /// Looks at the clocks; when that is due again at the latest.
+    /// Runs the timers, and returns the deadline for the next tick.
     fn tick(&mut self) -> tokio::time::Instant {
         self.member_step(member::Input::Tick);
         if self.coordinator.is_some() {
             self.coordinator_step(coordinator::Input::Tick { wall_ms: clock::wall_ms() });
-            self.create();
+            self.propose_bootstrap();
         }
         self.outage.update(&self.member, &self.metrics);
         self.fetch_leader_view();
-        self.describe();
+        self.propose_info();
         self.update_raft_timings();
-        tokio::time::Instant::now() + pace::REST
+        tokio::time::Instant::now() + pace::IDLE_TICK
     }
 
     pub(crate) fn member_step(&mut self, input: member::Input) {
         let now = clock::now();
-        let gap = now.at_most_since(std::mem::replace(&mut self.stepped, now));
-        if gap > OWN_STALL {
+        let gap = now.at_most_since(std::mem::replace(&mut self.last_step, now));
+        if gap > STALL_THRESHOLD {
             tracing::warn!(ms = gap.as_millis(), "The agent did not run for a while: the host was paused or is overloaded");
             self.member_step(member::Input::AgentResumed);
         }
-        if self.member.is_end(&input) {
+        if self.member.is_server_exit(&input) {
             self.exited.cancel();
             self.exited = CancellationToken::new();
         }
         self.proxy_view.note_input(self.member.state(), &input);
-        let before = self.member.begins();
+        let before = self.member.pending_epoch();
         let outputs = self.member.step(clock::now(), input);
-        let span = self.span.of(self.member.begins().or(before));
-        let _in_it = span.enter();
+        let span = self.span.for_epoch(self.member.pending_epoch().or(before));
+        let _entered = span.enter();
         for output in outputs {
             self.proxy_view.note_output(&output);
-            self.act(output);
+            self.execute(output);
         }
     }
 
     pub(crate) fn coordinator_step(&mut self, input: coordinator::Input) {
         let Some((term, coordinator)) = &mut self.coordinator else { return };
         let term = *term;
-        let before = coordinator.begins();
+        let before = coordinator.pending_epoch();
         let outputs = coordinator.step(clock::now(), input);
-        let span = self.span.of(coordinator.begins().or(before));
-        let _in_it = span.enter();
+        let span = self.span.for_epoch(coordinator.pending_epoch().or(before));
+        let _entered = span.enter();
         for output in outputs {
             self.coordinate(term, output);
         }
     }
 
-    pub(crate) fn token(&mut self) -> u64 {
+    pub(crate) fn new_token(&mut self) -> u64 {
         self.next_token += 1;
-        while self.answers.len() > WAITING_MAX {
-            self.answers.pop_first();
+        while self.pending_orders.len() > PENDING_MAX {
+            self.pending_orders.pop_first();
         }
-        while self.renewals.len() > WAITING_MAX {
+        while self.renewals.len() > PENDING_MAX {
             self.renewals.pop_first();
         }
         self.next_token
     }
 
-    /// What follows from every step: flags for the probes, the router's target, the pictures for the outside.
-    fn after(&mut self) {
+    /// Publishes the results of a step: flags for the probes, the route and the status snapshot.
+    fn after_step(&mut self) {
         let now = clock::now();
-        self.shared.turned_ms.store(u64::try_from(now.raw.as_millis()).unwrap_or(0), Ordering::Relaxed);
+        self.shared.last_loop_ms.store(u64::try_from(now.raw.as_millis()).unwrap_or(0), Ordering::Relaxed);
         let up = self.member.wants_probes();
-        let changes = |flag: &AtomicBool, value| flag.swap(value, Ordering::Relaxed) != value;
+        let update = |flag: &AtomicBool, value| flag.swap(value, Ordering::Relaxed) != value;
         let shared = &self.shared;
-        if changes(&shared.server_up, up)
-            | changes(&shared.serving, self.member.is_serving())
-            | changes(&shared.suspended, self.member.is_suspended())
+        if update(&shared.server_up, up)
+            | update(&shared.serving, self.member.is_serving())
+            | update(&shared.suspended, self.member.is_suspended())
         {
             shared.probe_now.notify_waiters();
         }
-        let pace = self.member.status_pace(now);
-        self.shared.status_pace.send_if_modified(|before| std::mem::replace(before, pace) != pace);
+        let pace = self.member.poll_interval(now);
+        self.shared.poll_interval.send_if_modified(|before| std::mem::replace(before, pace) != pace);
         let delay = self.member.commit_delay().unwrap_or_default();
         self.shared.commit_delay.send_if_modified(|before| std::mem::replace(before, delay) != delay);
         let draining = up && self.member.is_draining();
         self.shared.draining.send_if_modified(|before| std::mem::replace(before, draining) != draining);
-        self.shared.shut_out.store(self.member.shut_out(now), Ordering::Relaxed);
+        self.shared.unattached.store(self.member.unattached_replicas(now), Ordering::Relaxed);
         self.shared.may_add_voter.store(self.member.may_add_voter(), Ordering::Relaxed);
         self.shared.wrote_last.store(self.member.record().wrote_last, Ordering::Relaxed);
-        self.shared.aid.send_replace(self.member.aid());
-        self.route(now);
-        if let Some(outside) = &self.outside {
-            outside.member(&self.member, now);
+        self.shared.startup_aid.send_replace(self.member.startup_aid());
+        self.update_route(now);
+        if let Some(kube) = &self.kube {
+            kube.on_member(&self.member, now);
         }
         self.journal.observe(&self.member, now);
-        self.picture(now);
+        self.refresh_snapshot(now);
     }
 }

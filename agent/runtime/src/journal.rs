@@ -21,7 +21,7 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::shared::Shared;
 
-const QUEUE: usize = 1024;
+const QUEUE_LEN: usize = 1024;
 
 pub(crate) struct Journal {
     pub(crate) directory: PathBuf,
@@ -50,7 +50,7 @@ impl Journal {
     pub(crate) fn start(config: &Arc<Config>, shared: &Arc<Shared>) -> io::Result<Arc<Self>> {
         let directory = config.directory.join("journal");
         let store = Store::open(&directory, &config.member.name);
-        let (queue, events) = sync_channel(QUEUE);
+        let (queue, events) = sync_channel(QUEUE_LEN);
         let journal = Arc::new(Self {
             directory,
             newest: watch::Sender::new(store.last_seq()),
@@ -79,7 +79,7 @@ impl Journal {
         }
     }
 
-    /// Takes the member's evidence of writes. The event loop calls it on every turn.
+    /// Records the member's evidence of writability. The event loop calls it in every iteration.
     pub(crate) fn observe(&self, member: &Member, now: Clocks) {
         let Some(last) = member.last_writable(now) else { return };
         let now_ms = clock::wall_ms();
@@ -115,7 +115,7 @@ impl Journal {
         .await?
     }
 
-    /// The same, and the last page ends with the span that is still growing. Its `seq` is 0.
+    /// Like `read`, but the last page ends with the open span, whose `seq` is 0.
     pub(crate) async fn read_to_present(self: &Arc<Self>, after: u64) -> io::Result<Page> {
         let open = self.open_span();
         let mut page = self.read(after).await?;

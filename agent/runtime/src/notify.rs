@@ -25,7 +25,7 @@ use crate::journal::Journal;
 
 /// Below the API's own limit, so that a test reports a slow receiver.
 const TIMEOUT: Duration = Duration::from_secs(8);
-/// A receiver that is back gets its messages within 5 s.
+/// A receiver that recovers gets its messages within 5 s.
 const RETRY: Duration = Duration::from_secs(3);
 /// After a refusal that an operator must fix, such as 404.
 const RETRY_REFUSED: Duration = Duration::from_secs(30);
@@ -83,7 +83,7 @@ impl Notifier {
         let path = file.clone();
         let read = move || regent_sys::fs::read_to_string(path).ok()?.parse().ok();
         let saved: Option<u64> = tokio::task::spawn_blocking(read).await.unwrap_or_default();
-        // A new target is not sent the past.
+        // A new target does not receive earlier entries.
         let (mut cursor, mut newest) = (saved.unwrap_or(journal.initial_seq), journal.newest.subscribe());
         if saved.is_none() {
             save(file.clone(), cursor).await;
@@ -98,7 +98,7 @@ impl Notifier {
             }
             for entry in entries {
                 if entry.event.notifies() {
-                    self.deliver(&Message::of(&self.cluster(), &entry)).await;
+                    self.deliver(&Message::from_entry(&self.cluster(), &entry)).await;
                     save(file.clone(), entry.seq).await;
                 }
                 cursor = entry.seq;
@@ -133,10 +133,11 @@ impl Notifier {
         if status.is_success() {
             return Ok(());
         }
-        let asked =
+        let retry_after =
             reply.headers().get(RETRY_AFTER).and_then(|seconds| seconds.to_str().ok()?.parse().ok()).map(Duration::from_secs);
-        let pause =
-            asked.unwrap_or_else(|| if status.is_server_error() { RETRY } else { RETRY_REFUSED }).clamp(RETRY, RETRY_AFTER_MAX);
+        let pause = retry_after
+            .unwrap_or_else(|| if status.is_server_error() { RETRY } else { RETRY_REFUSED })
+            .clamp(RETRY, RETRY_AFTER_MAX);
         Err(Failure { error: format!("the receiver answered {status}"), pause })
     }
 }

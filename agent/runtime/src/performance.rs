@@ -70,7 +70,7 @@ impl Sampler {
     async fn run(self: Arc<Self>, shared: Arc<Shared>) {
         let mut pause = PERIOD;
         loop {
-            tick::rest(pause).await;
+            tick::sleep(pause).await;
             let result = if shared.server_up.load(Ordering::Relaxed) {
                 self.sample().await
             } else {
@@ -95,8 +95,9 @@ impl Sampler {
         waiting.truncate(LOCK_WAITS_MAX);
         let ids: Vec<_> = waiting.iter().map(|session| session.id).collect();
         let all = if ids.is_empty() { Vec::new() } else { self.profiler.blockers(&ids, DEADLINE).await? };
-        let of = |id| all.iter().filter(|each| each.blocks == id).take(BLOCKERS_MAX).map(|each| each.session.clone()).collect();
-        Ok(waiting.into_iter().map(|waiting| LockWait { blockers: of(waiting.id), waiting }).collect())
+        let blockers =
+            |id| all.iter().filter(|each| each.blocks == id).take(BLOCKERS_MAX).map(|each| each.session.clone()).collect();
+        Ok(waiting.into_iter().map(|waiting| LockWait { blockers: blockers(waiting.id), waiting }).collect())
     }
 
     async fn search_indexes(&self) {

@@ -85,7 +85,7 @@ impl Proxies {
 
     /// Asks proxies to hold their sessions, and waits until they do. Returns whether there were any. The event loop ends the drain.
     pub(crate) async fn drain(&self, budget: Duration) -> bool {
-        let (id, began) = (random::number(), Instant::now());
+        let (id, started) = (random::number(), Instant::now());
         let drain = Drain { id, budget_ms: u64::try_from(budget.as_millis()).unwrap_or(u64::MAX) };
         // A failover may have overtaken the switchover.
         self.publish(|view| {
@@ -95,11 +95,11 @@ impl Proxies {
         if proxies.is_empty() {
             return false;
         }
-        let silent: Vec<_> = proxies.iter().filter(|proxy| !proxy.answered).map(|proxy| &proxy.name).collect();
-        if !silent.is_empty() {
-            tracing::warn!(proxies = ?silent, "Proxies did not report the drain in time; the switchover may close their sessions");
+        let unanswered: Vec<_> = proxies.iter().filter(|proxy| !proxy.answered).map(|proxy| &proxy.name).collect();
+        if !unanswered.is_empty() {
+            tracing::warn!(proxies = ?unanswered, "Proxies did not report the drain in time; the switchover may close their sessions");
         }
-        tracing::info!(proxies = proxies.len(), took = ?began.elapsed(), "Drained the proxies");
+        tracing::info!(proxies = proxies.len(), took = ?started.elapsed(), "Drained the proxies");
         true
     }
 
@@ -115,11 +115,11 @@ impl Proxies {
 
     /// Waits until every proxy has reported `id` or is gone, but at most for `limit`.
     async fn collect(&self, id: u64, limit: Duration) -> Vec<ProxySessions> {
-        let (deadline, mut registry, mut asked) = (Instant::now() + limit, self.registry.subscribe(), BTreeMap::new());
+        let (deadline, mut registry, mut pending) = (Instant::now() + limit, self.registry.subscribe(), BTreeMap::new());
         loop {
             let (now, mut wait_until) = (Instant::now(), None);
             for (key, proxy) in registry.borrow_and_update().iter().filter(|(_, proxy)| proxy.is_registered(now)) {
-                let (_, report) = asked.entry(*key).or_insert_with(|| (proxy.name.clone(), None));
+                let (_, report) = pending.entry(*key).or_insert_with(|| (proxy.name.clone(), None));
                 *report = report.take().or_else(|| proxy.reports.get(&id).cloned());
                 if report.is_none() {
                     wait_until = wait_until.max(proxy.expires.or(Some(deadline)));
@@ -132,7 +132,7 @@ impl Proxies {
             let (answered, Report { sessions, unmovable, listed, .. }) = (report.is_some(), report.unwrap_or_default());
             ProxySessions { name, answered, sessions, unmovable, listed }
         };
-        asked.into_values().map(result).collect()
+        pending.into_values().map(result).collect()
     }
 
     async fn watch(&self, watch: Watch) -> Result<View, ActError> {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use regent_consensus::{CallError, Consensus};
 use regent_core::MemberId;
-use regent_core::line::Line;
-use regent_core::member::Aid;
+use regent_core::lineage::Lineage;
+use regent_core::member::StartupAid;
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::view::{ClusterView, MemberView, VolumeView};
 use regent_engine::Host;
@@ -23,17 +23,15 @@ use crate::security::{client_rules, password_recovery, passwords, replication_tl
 use crate::server::verify;
 use crate::standby::logical;
 
-/// What tasks around the loop share.
 pub(crate) struct Shared {
     pub(crate) me: MemberId,
-    /// Random number of this member's Raft directory.
-    pub(crate) directory: u64,
-    /// The agent's own directory.
-    pub(crate) home: PathBuf,
+    /// The random ID of this member's Raft directory.
+    pub(crate) directory_id: u64,
+    pub(crate) agent_dir: PathBuf,
     /// See [`regent_node::state::exchange`].
     pub(crate) exchange: PathBuf,
     pub(crate) run_dir: PathBuf,
-    /// Whose pods the members are; none outside of Kubernetes.
+    /// The members' StatefulSet. `None` outside Kubernetes.
     pub(crate) stateful_set: Option<String>,
     pub(crate) events: mpsc::Sender<Event>,
     pub(crate) server_up: AtomicBool,
@@ -46,26 +44,26 @@ pub(crate) struct Shared {
     pub(crate) wrote_last: AtomicBool,
     /// See [`regent_core::member::Member::may_add_voter`].
     pub(crate) may_add_voter: AtomicBool,
-    /// See [`regent_core::member::Member::shut_out`].
-    pub(crate) shut_out: AtomicUsize,
+    /// See [`regent_core::member::Member::unattached_replicas`].
+    pub(crate) unattached: AtomicUsize,
     /// Whether the data volume answered the last probe in time.
-    pub(crate) disk_answers: AtomicBool,
+    pub(crate) disk_responds: AtomicBool,
     /// The data volume, as the last probe found it.
     pub(crate) volume: watch::Sender<Option<VolumeView>>,
-    /// Changes whenever an operation begins or ends: a status that was asked before is void.
+    /// Increases whenever an operation begins or ends, which invalidates status queries in flight.
     pub(crate) generation: AtomicU64,
     pub(crate) probe_now: Notify,
-    pub(crate) crowd: crate::server::cpu_saturation::CpuSaturation,
-    /// See [`regent_core::member::Member::status_pace`].
-    pub(crate) status_pace: watch::Sender<std::time::Duration>,
+    pub(crate) saturation: crate::server::cpu_saturation::CpuSaturation,
+    /// See [`regent_core::member::Member::poll_interval`].
+    pub(crate) poll_interval: watch::Sender<std::time::Duration>,
     /// See [`regent_core::member::Member::commit_delay`].
     pub(crate) commit_delay: watch::Sender<std::time::Duration>,
     /// See [`regent_core::member::Member::is_draining`].
     pub(crate) draining: watch::Sender<bool>,
-    /// Why the server ended last that nobody had stopped.
-    pub(crate) broken: watch::Sender<String>,
-    /// That the server is older than its data, where nothing is done about it.
-    pub(crate) outgrown: watch::Sender<Option<String>>,
+    /// The cause of the server's last unexpected exit.
+    pub(crate) crash_reason: watch::Sender<String>,
+    /// Set if the server is older than its data, and no reclone will fix that.
+    pub(crate) downgrade_warning: watch::Sender<Option<String>>,
     /// Why other members cannot connect to this server.
     pub(crate) unreachable: watch::Sender<Option<String>>,
     /// Why the data volume cannot be used.
@@ -73,50 +71,50 @@ pub(crate) struct Shared {
     pub(crate) errant: watch::Sender<Option<crate::server::errant::Suspects>>,
     /// MariaDB: the [amount](regent_core::Position::amount) at which the last repair of errant transactions reset the binlog.
     pub(crate) binlog_reset_at: AtomicU64,
-    /// For the start that runs.
-    pub(crate) aid: watch::Sender<Aid>,
-    /// No majority has been heard of for a whole lease.
+    /// How to assist the server start that is in progress.
+    pub(crate) startup_aid: watch::Sender<StartupAid>,
+    /// No quorum was confirmed for a whole lease.
     pub(crate) cut_off: AtomicBool,
-    /// When somebody looked at the cluster last, Unix time in ms; and when a probe or a scrape came.
-    pub(crate) cluster_wanted: AtomicU64,
-    pub(crate) cluster_glanced: AtomicU64,
-    /// When the loop turned last, `CLOCK_MONOTONIC_RAW`, ms.
-    pub(crate) turned_ms: AtomicU64,
-    /// Without the history.
+    /// Unix time of the last request for the cluster status.
+    pub(crate) watched_ms: AtomicU64,
+    /// Unix time of the last health check or metrics scrape.
+    pub(crate) scraped_ms: AtomicU64,
+    /// The time of the event loop's last iteration, by `CLOCK_MONOTONIC_RAW`.
+    pub(crate) last_loop_ms: AtomicU64,
+    /// The cached status, without the history.
     pub(crate) snapshot: RwLock<Arc<(MemberView, ClusterView)>>,
     pub(crate) consensus: OnceLock<Consensus>,
     pub(crate) host: OnceLock<Arc<dyn Host>>,
+    /// How this member last rejoined: `follow`, `rewind` or `reclone`.
     pub(crate) rejoin: RwLock<String>,
     pub(crate) builds: watch::Sender<regent_core::builds::Builds>,
-    /// The directory that a copy replaced is still there.
-    pub(crate) old_kept: AtomicBool,
-    /// A copy is being given to another member.
+    /// The data directory that a reclone replaced still exists.
+    pub(crate) has_old_data: AtomicBool,
+    /// A clone is being streamed to another member.
     pub(crate) donating: AtomicBool,
-    /// What stands against a change of the membership, and who is missing, for people; empty when all is well.
+    /// Describes a blocked membership change and missing members. Empty if there are none.
     pub(crate) membership: RwLock<String>,
     pub(crate) conditions: Conditions,
     pub(crate) tls: regent_consensus::Tls,
-    pub(crate) changing: passwords::RotationStatus,
+    pub(crate) rotation: passwords::RotationStatus,
     pub(crate) passwords: password_recovery::PasswordRecovery,
-    pub(crate) people: user_accounts::UserAccounts,
-    pub(crate) cutting: snapshot_barrier::SnapshotBarrier,
+    pub(crate) accounts: user_accounts::UserAccounts,
+    pub(crate) barrier: snapshot_barrier::SnapshotBarrier,
     pub(crate) verify: verify::VerifyState,
-    /// Whether the supervisor can exchange the data directory for a restored one.
-    pub(crate) takes_in: AtomicBool,
-    /// Whether it removes another cluster's mark from data that came from there.
-    pub(crate) disowns: AtomicBool,
-    pub(crate) wire: replication_tls::TlsStatus,
-    pub(crate) clients: client_rules::RulesStatus,
-    pub(crate) changes: cdc::CdcStatus,
-    /// The server for which the cluster stands by, or did.
-    pub(crate) outside: Option<ExternalPrimary>,
-    pub(crate) moving_in: logical::MigrationHandle,
+    /// Whether the supervisor can swap in a restored data directory.
+    pub(crate) can_swap: AtomicBool,
+    /// Whether the supervisor removes another cluster's ID marker from cloned data.
+    pub(crate) clears_marker: AtomicBool,
+    pub(crate) db_tls: replication_tls::TlsStatus,
+    pub(crate) client_rules: client_rules::RulesStatus,
+    pub(crate) cdc: cdc::CdcStatus,
+    /// The external primary from which this cluster replicates, or formerly did.
+    pub(crate) external: Option<ExternalPrimary>,
+    pub(crate) migration: logical::MigrationHandle,
     pub(crate) proxies: Proxies,
     /// How long the last demotion's preparation took, drain included. Zero without proxies.
-    pub(crate) prepared_in: watch::Sender<Duration>,
+    pub(crate) prepare_time: watch::Sender<Duration>,
 }
-
-// === impl Shared ===
 
 impl Shared {
     pub(crate) fn consensus(&self) -> &Consensus {
@@ -127,44 +125,44 @@ impl Shared {
         self.host.get().expect("set before any operation starts; a witness runs none").as_ref()
     }
 
-    /// Puts an event into the loop's queue; gives up when the loop has ended.
+    /// Queues an event for the loop. Drops it if the loop has ended.
     pub(crate) async fn send(&self, event: Event) {
         // The receiver is dropped only when the agent ends.
         let _ended = self.events.send(event).await;
     }
 
-    /// The leader's picture, by two questions at most, of `limit` each. It tells only the end of the history; an older agent, or one whose
-    /// answer `complete` cannot use, is asked for all.
-    pub(crate) async fn picture_of(
+    /// Fetches the leader's view with at most two requests of `timeout` each. The first returns only the newest history entries.
+    /// The full view is requested if the leader's agent is older, or `complete` cannot use that reply.
+    pub(crate) async fn leader_view(
         &self,
         leader: MemberId,
-        limit: Duration,
+        timeout: Duration,
         complete: impl FnOnce(ClusterView) -> Option<ClusterView>,
     ) -> Option<ClusterView> {
-        let short = match self.consensus().call(leader, PeerRequest::PresentStatus, limit).await {
-            Ok(PeerReply::Cluster(told)) => complete(*told),
+        let brief = match self.consensus().call(leader, PeerRequest::PresentStatus, timeout).await {
+            Ok(PeerReply::Cluster(view)) => complete(*view),
             Err(CallError::Refused { .. }) => None,
             _ => return None,
         };
-        if short.is_some() {
-            return short;
+        if brief.is_some() {
+            return brief;
         }
-        match self.consensus().call(leader, PeerRequest::ClusterStatus, limit).await {
-            Ok(PeerReply::Cluster(told)) => Some(*told),
+        match self.consensus().call(leader, PeerRequest::ClusterStatus, timeout).await {
+            Ok(PeerReply::Cluster(view)) => Some(*view),
             _ => None,
         }
     }
 
-    /// A person has this member's data copied anew: whatever the other site has by now is to count.
-    pub(crate) async fn reinit(&self) {
+    /// Reclones this member on an operator's request. On a standby cluster, this accepts the other site's current data.
+    pub(crate) async fn request_reclone(&self) {
         let state = Arc::clone(&self.consensus().state().borrow().state);
-        if let Some(outside) = self.outside.as_ref().filter(|outside| outside.is_site() && state.stands_by()) {
-            outside.keep_line(Some(Line::given_up().at(&state))).await;
+        if let Some(source) = self.external.as_ref().filter(|source| source.is_site() && state.is_standby()) {
+            source.save_lineage(Some(Lineage::discarded().in_cluster(&state))).await;
         }
-        self.send(Event::Reinit).await;
+        self.send(Event::Reclone).await;
     }
 
-    /// What others are told of this member's certificate.
+    /// This member's certificate, as reported to the others.
     pub(crate) fn certificate(&self) -> Option<Box<regent_core::view::CertificateView>> {
         Some(Box::new((*self.tls.view()).clone()))
     }
@@ -176,18 +174,18 @@ impl Shared {
         }
     }
 
-    /// Whether a replaced directory is still there; asked once.
-    pub(crate) fn take_old_kept(&self) -> bool {
-        self.old_kept.swap(false, Ordering::Relaxed)
+    /// Whether a replaced data directory still exists. Clears the flag.
+    pub(crate) fn take_old_data(&self) -> bool {
+        self.has_old_data.swap(false, Ordering::Relaxed)
     }
 
     pub(crate) fn recloned(&self) {
-        self.old_kept.store(true, Ordering::Relaxed);
+        self.has_old_data.store(true, Ordering::Relaxed);
         self.rejoined_by("reclone");
     }
 
     pub(crate) fn rejoined_by(&self, method: &str) {
-        self.verify.renewed();
+        self.verify.invalidate();
         method.clone_into(&mut self.rejoin.write().unwrap_or_else(std::sync::PoisonError::into_inner));
     }
 

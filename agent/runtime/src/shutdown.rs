@@ -16,38 +16,38 @@ use crate::event_loop::Event;
 use crate::server::preflight::Preflight;
 use crate::shared::Shared;
 
-const ASK: Duration = Duration::from_millis(500);
+const RPC_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) const POLL: Duration = Duration::from_millis(100);
 /// One unanswered round is no reason to give up a switchover.
-const HOPELESS_ROUNDS: u32 = 3;
-/// How long a primary delays a switchover that looks hopeless. The rounds above fit into it.
+const NO_TARGET_ROUNDS: u32 = 3;
+/// How long a primary delays a switchover that appears impossible. It covers the rounds above.
 const SIGNAL_SPREAD: Duration = Duration::from_secs(1);
 
-/// Makes the member leave within `patience`.
-pub(crate) async fn leave(preflight: Preflight, patience: Duration) {
-    let (shared, began) = (Arc::clone(&preflight.shared), Instant::now());
-    let tell = |patience| shared.send(Event::Member(Box::new(Input::Leave { patience })));
+/// Makes the member leave within `budget`.
+pub(crate) async fn leave(preflight: Preflight, budget: Duration) {
+    let (shared, started) = (Arc::clone(&preflight.shared), Instant::now());
+    let send_leave = |budget| shared.send(Event::Member(Box::new(Input::Leave { patience: budget })));
     let ordinary = async {
         if own_role(&shared) == Role::Primary {
-            let _late = timeout(SIGNAL_SPREAD.min(patience / 4), until_switchover_is_possible(&shared)).await;
-            return preflight.leave(patience.saturating_sub(began.elapsed())).await;
+            let _timed_out = timeout(SIGNAL_SPREAD.min(budget / 4), until_switchover_is_possible(&shared)).await;
+            return preflight.leave(budget.saturating_sub(started.elapsed())).await;
         }
-        let _late = timeout(patience, let_primary_go_first(&shared)).await;
-        tell(patience.saturating_sub(began.elapsed())).await;
+        let _timed_out = timeout(budget, let_primary_go_first(&shared)).await;
+        send_leave(budget.saturating_sub(started.elapsed())).await;
     };
     // Also on a replica, whose promotion may be under way.
     let shortcut = async {
-        if timeout(patience, until_no_switchover(&shared)).await.is_ok() {
+        if timeout(budget, until_no_switchover(&shared)).await.is_ok() {
             tracing::info!("No member can take over: shutting the primary down without a switchover");
-            tell(Duration::ZERO).await;
+            send_leave(Duration::ZERO).await;
         }
     };
     tokio::join!(ordinary, shortcut);
 }
 
 async fn let_primary_go_first(shared: &Arc<Shared>) {
-    let began = Instant::now();
-    while waits_for_primary(&state(shared), own_role(shared), &peers(shared).await, began.elapsed()) {
+    let started = Instant::now();
+    while waits_for_primary(&state(shared), own_role(shared), &peers(shared).await, started.elapsed()) {
         sleep(POLL).await;
     }
 }
@@ -63,11 +63,11 @@ async fn until_switchover_is_possible(shared: &Arc<Shared>) {
 
 async fn until_no_switchover(shared: &Arc<Shared>) {
     let mut rounds = 0;
-    while rounds < HOPELESS_ROUNDS {
+    while rounds < NO_TARGET_ROUNDS {
         sleep(POLL).await;
-        let is_hopeless =
+        let no_target =
             shared.serving.load(Ordering::Relaxed) && !can_switch_over(&state(shared), shared.me, &peers(shared).await);
-        rounds = if is_hopeless { rounds + 1 } else { 0 };
+        rounds = if no_target { rounds + 1 } else { 0 };
     }
 }
 
@@ -76,7 +76,7 @@ pub(crate) async fn peers(shared: &Arc<Shared>) -> Vec<MemberView> {
     let mut calls = JoinSet::new();
     for id in state(shared).members.keys().copied().filter(|id| *id != shared.me) {
         let shared = Arc::clone(shared);
-        calls.spawn(async move { shared.consensus().call(id, PeerRequest::MemberStatus, ASK).await });
+        calls.spawn(async move { shared.consensus().call(id, PeerRequest::MemberStatus, RPC_TIMEOUT).await });
     }
     let view = |reply| if let Ok(PeerReply::Member(view)) = reply { Some(*view) } else { None };
     calls.join_all().await.into_iter().filter_map(view).collect()

@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use regent_core::line::{Kin, Line};
+use regent_core::lineage::{Lineage, LineageRelation};
 use regent_core::message::{Announce, Renew, Report};
 use regent_core::state::{Command, Phase};
 use regent_core::{ClusterState, Epoch, MemberId};
@@ -37,107 +37,104 @@ use tokio::time::{Instant, sleep};
 use crate::event_loop::Event;
 use crate::shared::Shared;
 
-/// A look.
-const LOOK: Duration = Duration::from_secs(2);
-/// A command is agreed on within this.
-const PROPOSE: Duration = Duration::from_secs(2);
-/// A majority answers within this.
-const CONFIRM: Duration = Duration::from_secs(1);
-/// Who serves at the other site, and from whom members receive.
-const SCOUT: Duration = Duration::from_millis(700);
-/// Once the cluster has taken over: whether it still is closed.
-const LOOK_SELDOM: Duration = Duration::from_secs(30);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// For a confirmation by the quorum.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often the other site is polled for its primary, and for the server to replicate from.
+const DISCOVERY_INTERVAL: Duration = Duration::from_millis(700);
+/// How often the former source is checked to be still fenced after the cutover.
+const FENCE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Of this member; idle unless it leads.
+/// Runs on each member, but manages the external primary only on the Raft leader.
 pub(crate) struct Standby {
     shared: Arc<Shared>,
     engine: Arc<dyn DatabaseEngine>,
-    /// With the address that it is for.
-    outside: RwLock<Option<(String, Arc<dyn ExternalServer>)>>,
-    /// When this agent began, Unix time in ms.
-    began_ms: u64,
-    /// Held by whoever closes or opens it. The Raft term and the epoch whose end was proposed, while nobody knows whether it is agreed on.
-    changing: Mutex<Option<(u64, Epoch)>>,
+    /// The cached connection, and its address.
+    source: RwLock<Option<(String, Arc<dyn ExternalServer>)>>,
+    /// Unix time of this agent's start.
+    started_ms: u64,
+    /// Held while fencing or unfencing. Contains the Raft term and the epoch whose end was proposed, while the outcome is unknown.
+    fence_lock: Mutex<Option<(u64, Epoch)>>,
 }
 
-/// What this agent has done there. Accounts stay, whoever leads.
+/// What this agent has set up on the source. The accounts outlast changes of leader.
 #[derive(Default)]
 struct SourceSetup {
     admitted: BTreeSet<MemberId>,
-    /// Into whose data: those of before may have known nobody.
-    into: Option<Line>,
+    /// The lineage in which the accounts were created. Data restored from an earlier time may lack them.
+    lineage: Option<Lineage>,
     refused: Option<(Instant, String)>,
 }
 
-// === impl Standby ===
-
 impl Standby {
-    /// None where the settings name no server outside, or this engine cannot follow one.
+    /// `None` if no source server is configured, or this engine cannot replicate from one.
     pub(crate) fn start(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>) -> Option<Arc<Self>> {
-        let known = shared.outside.as_ref()?;
-        let (shared, engine, is_site) = (Arc::clone(shared), Arc::clone(engine), known.site.is_some());
-        let this = Arc::new(Self { shared, engine, outside: RwLock::default(), began_ms: wall_ms(), changing: Mutex::default() });
-        tokio::spawn(Arc::clone(&this).keep());
+        let external = shared.external.as_ref()?;
+        let (shared, engine, is_site) = (Arc::clone(shared), Arc::clone(engine), external.site.is_some());
+        let this =
+            Arc::new(Self { shared, engine, source: RwLock::default(), started_ms: wall_ms(), fence_lock: Mutex::default() });
+        tokio::spawn(Arc::clone(&this).run());
         if is_site {
-            tokio::spawn(Arc::clone(&this).scout());
+            tokio::spawn(Arc::clone(&this).discover());
         }
         Some(this)
     }
 
-    /// On each member: from whom its server receives, and where its router leads.
-    async fn scout(self: Arc<Self>) {
-        let mut led = String::new();
+    /// Runs on each member. Tracks which server of the other site to replicate from, and which to route clients to.
+    async fn discover(self: Arc<Self>) {
+        let mut routed = String::new();
         loop {
-            sleep(SCOUT).await;
+            sleep(DISCOVERY_INTERVAL).await;
             let state = Arc::clone(&self.shared.consensus().state().borrow().state);
-            let Some((known, site)) = self.known() else { continue };
-            if !state.stands_by() {
-                led.clear();
-                site.forget();
+            let Some((external, site)) = self.site() else { continue };
+            if !state.is_standby() {
+                routed.clear();
+                site.reset();
                 continue;
             }
-            let mine = self.shared.snapshot.read().unwrap_or_else(PoisonError::into_inner).0.position_amount;
-            // What the site had before it was restored is more than anybody there holds.
-            let mine = mine.filter(|_| known.kin(&state) == Kin::Near);
-            site.ask_servers().await;
-            site.scout(mine.unwrap_or(0), known.has_ca()).await;
-            if let Err(error) = known.meet(&*self.engine) {
+            let local = self.shared.snapshot.read().unwrap_or_else(PoisonError::into_inner).0.position_amount;
+            // A position from before the site was restored exceeds that of every server there.
+            let local = local.filter(|_| external.lineage_relation(&state) == LineageRelation::Near);
+            site.refresh_trust().await;
+            site.select_upstream(local.unwrap_or(0), external.has_ca()).await;
+            if let Err(error) = external.trust_upstream(&*self.engine) {
                 tracing::debug!(%error, "Cannot set up connections to the other site's servers yet");
             }
-            let address = known.address();
-            if !address.is_empty() && led != address && state.names(MemberId::OUTSIDE, state.epoch) {
-                led.clone_from(&address);
-                self.shared.send(Event::Announce(self.word(&state, state.epoch, true))).await;
+            let address = external.address();
+            if !address.is_empty() && routed != address && state.is_primary_in(MemberId::SOURCE, state.epoch) {
+                routed.clone_from(&address);
+                self.shared.send(Event::Announce(self.announcement(&state, state.epoch, true))).await;
             }
         }
     }
 
-    /// Another site.
-    fn known(&self) -> Option<(&ExternalPrimary, &Site)> {
-        let known = self.shared.outside.as_ref()?;
-        Some((known, known.site.as_ref()?))
+    /// `None` unless the source is another site.
+    fn site(&self) -> Option<(&ExternalPrimary, &Site)> {
+        let external = self.shared.external.as_ref()?;
+        Some((external, external.site.as_ref()?))
     }
 
     fn address(&self) -> String {
-        self.shared.outside.as_ref().map(ExternalPrimary::address).unwrap_or_default()
+        self.shared.external.as_ref().map(ExternalPrimary::address).unwrap_or_default()
     }
 
-    /// The server that takes the writes.
-    fn outside(&self) -> Result<Arc<dyn ExternalServer>, EngineError> {
-        let nobody = || EngineError::new("find the source server", Fault::Refused, "none is configured");
-        let place = self.shared.outside.as_ref().ok_or_else(nobody)?.reach(&*self.engine)?;
-        let address = format!("{}:{}", place.host, place.port);
-        let mut slot = self.outside.write().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, outside)) = slot.as_ref().filter(|(of, _)| *of == address) {
-            return Ok(Arc::clone(outside));
+    /// The external primary's server.
+    fn source(&self) -> Result<Arc<dyn ExternalServer>, EngineError> {
+        let missing = || EngineError::new("find the source server", Fault::Refused, "none is configured");
+        let endpoint = self.shared.external.as_ref().ok_or_else(missing)?.trusted_endpoint(&*self.engine)?;
+        let address = format!("{}:{}", endpoint.host, endpoint.port);
+        let mut slot = self.source.write().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, source)) = slot.as_ref().filter(|(cached, _)| *cached == address) {
+            return Ok(Arc::clone(source));
         }
-        let outside: Arc<dyn ExternalServer> = self.engine.outside(&place).ok_or_else(nobody)?.into();
-        *slot = Some((address, Arc::clone(&outside)));
-        Ok(outside)
+        let source: Arc<dyn ExternalServer> = self.engine.outside(&endpoint).ok_or_else(missing)?.into();
+        *slot = Some((address, Arc::clone(&source)));
+        Ok(source)
     }
 
-    fn forget(&self) {
-        *self.outside.write().unwrap_or_else(PoisonError::into_inner) = None;
+    fn disconnect(&self) {
+        *self.source.write().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     fn cluster_id(&self) -> String {
@@ -145,58 +142,59 @@ impl Standby {
         state.created.as_ref().map(|created| created.cluster_id.clone()).unwrap_or_default()
     }
 
-    async fn keep(self: Arc<Self>) {
-        let mut turn = SourceSetup::default();
-        let mut looked = None;
+    async fn run(self: Arc<Self>) {
+        let mut setup = SourceSetup::default();
+        let mut checked = None;
         loop {
             let state = Arc::clone(&self.shared.consensus().state().borrow().state);
-            sleep(state.settings.renew_interval().min(LOOK)).await;
-            let leads = self.shared.consensus().leadership().borrow().is_leader;
-            let serves = state.names(self.shared.me, state.epoch) && state.phase_of(state.epoch) == Some(&Phase::Serving);
-            if !leads {
-                turn.refused = None;
+            sleep(state.settings.renew_interval().min(PROBE_TIMEOUT)).await;
+            let is_leader = self.shared.consensus().leadership().borrow().is_leader;
+            let is_primary =
+                state.is_primary_in(self.shared.me, state.epoch) && state.phase_of(state.epoch) == Some(&Phase::Serving);
+            if !is_leader {
+                setup.refused = None;
             }
-            if !serves && let Some(known) = &self.shared.outside {
-                known.warn(None);
+            if !is_primary && let Some(external) = &self.shared.external {
+                external.warn(None);
             }
-            if leads && state.stands_by() {
-                let report = self.report(&state, &mut turn).await;
-                self.tell(report).await;
-            } else if serves && state.ever_stood_by() {
-                let pause = if state.gave_up_outside() { LOOK } else { LOOK_SELDOM };
-                if looked.is_none_or(|at: Instant| at.elapsed() > pause) {
-                    looked = Some(Instant::now());
-                    self.watch_closed(&state).await;
+            if is_leader && state.is_standby() {
+                let report = self.report(&state, &mut setup).await;
+                self.send_report(report).await;
+            } else if is_primary && state.was_standby() {
+                let pause = if state.is_source_lost() { PROBE_TIMEOUT } else { FENCE_CHECK_INTERVAL };
+                if checked.is_none_or(|at: Instant| at.elapsed() > pause) {
+                    checked = Some(Instant::now());
+                    self.check_fenced(&state).await;
                 }
             }
         }
     }
 
-    fn now(&self, epoch: Epoch) -> Option<(u64, Epoch)> {
+    fn with_term(&self, epoch: Epoch) -> Option<(u64, Epoch)> {
         let term = self.shared.consensus().leadership().borrow().term;
         Some((term, epoch))
     }
 
-    /// Both clusters know who of them serves.
+    /// Records that both clusters agree on which of them accepts writes.
     async fn settle(&self, epoch: Epoch) {
-        // Else at the next look.
-        let _agreed = self.shared.consensus().propose(Command::Settle { epoch }, PROPOSE).await;
+        // After a failure, the next poll retries.
+        let _best_effort = self.shared.consensus().propose(Command::Settle { epoch }, PROPOSE_TIMEOUT).await;
     }
 
-    /// As its agent would.
-    async fn tell(&self, report: Report) {
-        let renew = Renew { from: MemberId::OUTSIDE, incarnation: 0, request: 0, nonce: None, lease_for: None, report };
-        let (reply, _nobody_waits) = oneshot::channel();
+    /// Reports to the coordinator on behalf of the external primary.
+    async fn send_report(&self, report: Report) {
+        let renew = Renew { from: MemberId::SOURCE, incarnation: 0, request: 0, nonce: None, lease_for: None, report };
+        let (reply, _ignored) = oneshot::channel();
         self.shared.send(Event::Renew(Box::new(renew), reply)).await;
     }
 
-    fn word(&self, state: &ClusterState, epoch: Epoch, writable: bool) -> Announce {
+    fn announcement(&self, state: &ClusterState, epoch: Epoch, writable: bool) -> Announce {
         let generation = state.created.as_ref().map_or(0, |created| created.generation);
         let database_address = self.address();
         Announce {
             generation,
             epoch,
-            primary: MemberId::OUTSIDE,
+            primary: MemberId::SOURCE,
             database_address,
             writable,
             awaits_replica: false,

@@ -24,17 +24,17 @@ pub(crate) struct AdoptOptions {
 }
 
 /// Runs the adoption's checks against a temporary copy of the planned files. Prints the report.
-pub(crate) fn rehearse(plan: &Plan, old: &Instance, options: &AdoptOptions) -> anyhow::Result<()> {
-    let stage = tempfile::Builder::new().prefix("regent-init").tempdir_in("/run")?;
+pub(crate) fn dry_run(plan: &Plan, old: &Instance, options: &AdoptOptions) -> anyhow::Result<()> {
+    let staging = tempfile::Builder::new().prefix("regent-init").tempdir_in("/run")?;
     for file in &plan.files {
         if let Ok(name) = file.path.strip_prefix(ETC) {
-            regent_sys::file::write_private(&stage.path().join(name), &file.text)?;
+            regent_sys::file::write_private(&staging.path().join(name), &file.text)?;
         }
     }
     // The CA does not exist yet, and development certificates are not checked.
-    let text = config_text::without(&plan.config, &["tls"]) + &format!("tls: {{ development: {ETC} }}\n");
-    let config = stage.path().join("regent.yaml");
-    fs::write(&config, text.replace(ETC, &stage.path().to_string_lossy()))?;
+    let text = config_text::without_keys(&plan.config, &["tls"]) + &format!("tls: {{ development: {ETC} }}\n");
+    let config = staging.path().join("regent.yaml");
+    fs::write(&config, text.replace(ETC, &staging.path().to_string_lossy()))?;
     execute(command(&config, old, options)?.arg("--dry-run"), true)
 }
 

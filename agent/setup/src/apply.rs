@@ -15,8 +15,8 @@ use crate::instance::Instance;
 use crate::plan::{File, Plan, Readers, is_shareable};
 use crate::{AGENT_DIR, CA_DIR, CONFIG, ETC, TLS_DIR, config_text, host};
 
-/// Exists from the first change until the cluster has the member.
-const PENDING: &str = "/var/lib/regent/setup.json";
+/// The saved plan. It exists from the first change until the member has joined the cluster.
+const PENDING_PLAN: &str = "/var/lib/regent/setup.json";
 
 pub(crate) enum Progress {
     Fresh,
@@ -25,9 +25,11 @@ pub(crate) enum Progress {
 }
 
 pub(crate) fn progress() -> anyhow::Result<Progress> {
-    match fs::read(PENDING) {
-        Ok(text) => Ok(Progress::Interrupted(serde_json::from_slice(&text).with_context(|| format!("{PENDING} is damaged"))?)),
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error).context(PENDING),
+    match fs::read(PENDING_PLAN) {
+        Ok(text) => {
+            Ok(Progress::Interrupted(serde_json::from_slice(&text).with_context(|| format!("{PENDING_PLAN} is damaged"))?))
+        }
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error).context(PENDING_PLAN),
         Err(_) if Path::new(CONFIG).exists() => Ok(Progress::Configured),
         Err(_) => {
             for directory in [AGENT_DIR, CA_DIR, TLS_DIR] {
@@ -38,7 +40,7 @@ pub(crate) fn progress() -> anyhow::Result<Progress> {
     }
 }
 
-/// Checks that nothing is in the plan's way, and listens on the member's ports.
+/// Checks that nothing blocks the plan, and listens on the member's ports.
 pub(crate) fn preflight(plan: &Plan) -> anyhow::Result<Vec<TcpListener>> {
     let config = config_text::parse(&plan.config)?;
     // A reclone deletes siblings of the data directory.
@@ -68,15 +70,17 @@ fn data_parent(config: &Config) -> Option<&Path> {
 pub(crate) fn prepare(plan: &Plan) -> anyhow::Result<()> {
     eprintln!("{}", plan.steps().join("\n"));
     fs::create_dir_all("/var/lib/regent")?;
-    file::write_private(Path::new(PENDING), serde_json::to_vec(plan)?).context(PENDING)?;
-    directory(Path::new(ETC), "regent", 0o751)?;
-    directory(Path::new(TLS_DIR), "regent", 0o750)?;
+    file::write_private(Path::new(PENDING_PLAN), serde_json::to_vec(plan)?).context(PENDING_PLAN)?;
+    create_dir(Path::new(ETC), "regent", 0o751)?;
+    create_dir(Path::new(TLS_DIR), "regent", 0o750)?;
     let config = config_text::parse(&plan.config)?;
-    config.exchange.iter().try_for_each(|exchange| directory(exchange, "regent-archive", 0o2770))?;
+    config.exchange.iter().try_for_each(|exchange| create_dir(exchange, "regent-archive", 0o2770))?;
     // A newly mounted volume belongs to root.
-    if let Some((parent, user)) = data_parent(&config).zip(config.supervisor.as_ref().and_then(|one| one.user.as_ref())) {
+    if let Some((parent, user)) =
+        data_parent(&config).zip(config.supervisor.as_ref().and_then(|supervisor| supervisor.user.as_ref()))
+    {
         fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
-        let id = |which| anyhow::Ok(Some(host::run("id", &[which, user])?.parse()?));
+        let id = |flag| anyhow::Ok(Some(host::run("id", &[flag, user])?.parse()?));
         fs::chown(parent, id("-u")?, id("-g")?).with_context(|| format!("cannot give {} to {user}", parent.display()))?;
     }
     // The configuration comes last. Once it exists, the operator may have edited any of the files.
@@ -99,11 +103,11 @@ pub(crate) fn start(plan: &Plan) -> anyhow::Result<()> {
 fn remove_cache_parameter(config: &Config) -> anyhow::Result<()> {
     let file = config.database.as_ref().and_then(|database| database.server_settings_file.as_ref());
     let Some(path) = file.filter(|path| is_shareable(path)) else { return Ok(()) };
-    let text = config_text::without(&read(path)?, &["shared_buffers", "innodb_buffer_pool_size"]);
+    let text = config_text::without_keys(&read(path)?, &["shared_buffers", "innodb_buffer_pool_size"]);
     write(&File::new(path, Readers::AgentAndArchiver, text))
 }
 
-/// Makes way for a plan with another member ID.
+/// Stops the services and removes the configuration, so that a plan with another member ID can be applied.
 pub(crate) fn withdraw(plan: &Plan) -> anyhow::Result<()> {
     systemctl(&["disable", "--now"], plan)?;
     fs::remove_file(CONFIG).context(CONFIG)
@@ -115,7 +119,7 @@ fn systemctl(action: &[&str], plan: &Plan) -> anyhow::Result<()> {
 }
 
 pub(crate) fn finish() -> anyhow::Result<()> {
-    fs::remove_file(PENDING).context(PENDING)
+    fs::remove_file(PENDING_PLAN).context(PENDING_PLAN)
 }
 
 /// An operator may have stopped the member for a restore or an upgrade, so a repeated command does not start it.
@@ -147,7 +151,7 @@ pub(crate) fn write(new: &File) -> anyhow::Result<()> {
     file::replace(&new.path, mode, fill).with_context(|| format!("cannot write {}", new.path.display()))
 }
 
-fn directory(path: &Path, group: &str, mode: u32) -> anyhow::Result<()> {
+fn create_dir(path: &Path, group: &str, mode: u32) -> anyhow::Result<()> {
     fs::create_dir_all(path).with_context(|| format!("cannot create {}", path.display()))?;
     fs::chown(path, None, Some(host::group_id(group)?))?;
     Ok(fs::set_permissions(path, Permissions::from_mode(mode))?)
@@ -161,7 +165,7 @@ pub(crate) fn certificates(id: MemberId) -> anyhow::Result<Vec<File>> {
 
 /// The files in `/etc/regent` that `config` names. The archiver gets no API token.
 pub(crate) fn shared_files(config: &str, witness: bool) -> anyhow::Result<Vec<File>> {
-    let for_archiver = config_text::without(config, &["token_file", "named_tokens_file", "notifications"]);
+    let for_archiver = config_text::without_keys(config, &["token_file", "named_tokens_file", "notifications"]);
     let for_archiver = config_text::named_files(&for_archiver, witness)?;
     let copy = |path| {
         let readers = if for_archiver.contains(path) { Readers::AgentAndArchiver } else { Readers::Agent };

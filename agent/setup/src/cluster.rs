@@ -17,7 +17,7 @@ use crate::{TLS_DIR, apply, protocol};
 /// The view of the first member that knows a Raft leader.
 pub(crate) async fn view(config: &Config) -> anyhow::Result<ClusterView> {
     let mut roots = rustls::RootCertStore::empty();
-    for ca in regent_certs::cas(&apply::read(format!("{TLS_DIR}/ca.pem"))?)? {
+    for ca in regent_certs::parse_cas(&apply::read(format!("{TLS_DIR}/ca.pem"))?)? {
         roots.add(ca.certificate)?;
     }
     let roots = Arc::new(roots);
@@ -25,12 +25,12 @@ pub(crate) async fn view(config: &Config) -> anyhow::Result<ClusterView> {
     let tokens = config.token_file.as_ref().and_then(|file| apply::read(file).ok()).unwrap_or_default();
     let request = Request { token: tokens.lines().next().map(str::trim), ..Request::get("/cluster") };
     for member in &config.members {
-        let ask = async {
-            let tls = protocol::verified(Arc::clone(&roots), MemberId(member.id))?;
+        let fetch = async {
+            let tls = protocol::verified_tls(Arc::clone(&roots), MemberId(member.id))?;
             let connection = Connection::open(&member.api, Some(tls)).await?;
             anyhow::Ok(connection.send(&member.api, request.clone()).await?.json::<ClusterView>()?)
         };
-        if let Ok(Ok(view)) = timeout(Duration::from_secs(4), ask).await
+        if let Ok(Ok(view)) = timeout(Duration::from_secs(4), fetch).await
             && view.leader.is_some()
         {
             return Ok(view);
@@ -39,44 +39,44 @@ pub(crate) async fn view(config: &Config) -> anyhow::Result<ClusterView> {
     bail!("no agent reports a Raft leader")
 }
 
-/// Polls until `obstacle` finds none.
+/// Polls until `blocker` returns `None`.
 pub(crate) async fn wait(
     config: &Config,
-    limit: Duration,
-    obstacle: impl Fn(&ClusterView) -> Option<String>,
+    max_wait: Duration,
+    blocker: impl Fn(&ClusterView) -> Option<String>,
 ) -> anyhow::Result<ClusterView> {
     let (started, mut reported, name) = (Instant::now(), Instant::now(), &config.member.name);
     loop {
-        let why = match view(config).await.map(|view| (obstacle(&view), view)) {
+        let reason = match view(config).await.map(|view| (blocker(&view), view)) {
             Ok((None, view)) => return Ok(view),
-            Ok((Some(why), _)) => why.replace(char::is_control, " "),
+            Ok((Some(reason), _)) => reason.replace(char::is_control, " "),
             Err(error) => error.to_string(),
         };
-        if started.elapsed() > limit {
+        if started.elapsed() > max_wait {
             bail!(Reason::NotReady.tag(format!(
-                "{name} is not ready after {limit:?}: {why}. Its services keep running: read \
+                "{name} is not ready after {max_wait:?}: {reason}. Its services keep running: read \
                  `journalctl -u regent-agent -u regent-supervisor`, or repeat this command to wait longer"
             )));
         }
         if reported.elapsed() > Duration::from_secs(10) {
-            eprintln!("Waiting for {name}: {why}");
+            eprintln!("Waiting for {name}: {reason}");
             reported = Instant::now();
         }
         sleep(Duration::from_millis(300)).await;
     }
 }
 
-pub(crate) async fn wait_until_ready(config: &Config, limit: Duration) -> anyhow::Result<ClusterView> {
-    let id = config.written_id().context("this member was added by hand: check it with `regentctl list`")?;
-    wait(config, limit, |view| not_ready(view, id)).await
+pub(crate) async fn wait_until_ready(config: &Config, max_wait: Duration) -> anyhow::Result<ClusterView> {
+    let id = config.configured_id().context("this member was added by hand: check it with `regentctl list`")?;
+    wait(config, max_wait, |view| not_ready_reason(view, id)).await
 }
 
-fn not_ready(view: &ClusterView, id: MemberId) -> Option<String> {
+fn not_ready_reason(view: &ClusterView, id: MemberId) -> Option<String> {
     let Some(me) = view.members.iter().find(|member| member.id == id) else { return Some("it is not a member".to_owned()) };
     if me.server == ServerStatus::Recloning {
         return Some("it is cloning the data".to_owned());
     }
-    let (is_ready, otherwise) = match me.role {
+    let (is_ready, fallback) = match me.role {
         _ if view.members.len() > 2 && !me.standing.is_empty() => (false, "it has no vote yet"),
         Role::Witness => (true, ""),
         Role::Replica if view.sync.mode == SyncMode::Async => (true, ""),
@@ -84,10 +84,10 @@ fn not_ready(view: &ClusterView, id: MemberId) -> Option<String> {
         _ if view.primary.is_some_and(|primary| primary != id) => (false, "it does not replicate yet"),
         _ => (me.writable, &*view.status),
     };
-    (!is_ready).then(|| if me.why_not.is_empty() { otherwise } else { &me.why_not }.to_owned())
+    (!is_ready).then(|| if me.why_not.is_empty() { fallback } else { &me.why_not }.to_owned())
 }
 
-/// The sentence that ends both commands.
+/// The final message of `regent init` and `regent join`.
 pub(crate) fn summary(config: &Config, view: &ClusterView) -> String {
     let databases = view.members.iter().filter(|member| member.role != Role::Witness).count();
     let advice = match (view.members.len(), databases) {

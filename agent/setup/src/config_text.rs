@@ -23,7 +23,7 @@ pub(crate) struct Peer {
     pub(crate) database: String,
 }
 
-/// What differs between members.
+/// The host-specific part of a member's configuration.
 pub(crate) struct Machine {
     pub(crate) address: IpAddr,
     /// `None` on a witness.
@@ -43,10 +43,10 @@ pub(crate) struct NewCluster<'a> {
 
 impl Peer {
     /// All members use the same ports.
-    pub(crate) fn new(id: MemberId, address: IpAddr, witness: bool, like: &Config) -> Self {
-        let at = |port| SocketAddr::new(address, port).to_string();
-        let database = if witness { String::new() } else { at(like.server_ports()[0]) };
-        Self { id, name: id.to_string(), peer: at(like.listen.peer), api: at(like.listen.api), database }
+    pub(crate) fn new(id: MemberId, address: IpAddr, witness: bool, template: &Config) -> Self {
+        let with_port = |port| SocketAddr::new(address, port).to_string();
+        let database = if witness { String::new() } else { with_port(template.server_ports()[0]) };
+        Self { id, name: id.to_string(), peer: with_port(template.listen.peer), api: with_port(template.listen.api), database }
     }
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn for_member(template: &str, id: MemberId, machine: &Machine, member
     let listen = parse(template)?.listen;
     let (host, read_only) = (json!(machine.address), json!(listen.read_only));
     let ports = format!("peer: {}, api: {}, read_write: {}, read_only: {read_only}", listen.peer, listen.api, listen.read_write);
-    let mut text = without(template, &["member", "listen", "tls", "supervisor", "witness", "tags", "join"]);
+    let mut text = without_keys(template, &["member", "listen", "tls", "supervisor", "witness", "tags", "join"]);
     text += &format!("member: {{ id: {}, name: {id} }}\nlisten: {{ host: {host}, {ports} }}\n", id.0);
     text += &format!("tls: {{ ca: {TLS_DIR}/ca.pem, cert: {TLS_DIR}/{id}.pem, key: {TLS_DIR}/{id}.key }}\n");
     if let Some(server) = &machine.server {
@@ -101,29 +101,29 @@ pub(crate) fn for_member(template: &str, id: MemberId, machine: &Machine, member
         text = text.split_inclusive('\n').map(|line| if line.starts_with("  cache_mb:") { &cache } else { line }).collect();
         text += &format!("supervisor: {{ socket: /run/regent/supervisor.sock, command: [{binary}], user: {user} }}\n");
     } else {
-        text = without(&text, &["database"]) + "witness: true\n";
+        text = without_keys(&text, &["database"]) + "witness: true\n";
     }
     with_members(&text, members)
 }
 
 pub(crate) fn with_members(text: &str, members: &[Peer]) -> anyhow::Result<String> {
-    let mut text = without(text, &["members"]) + "members:\n";
+    let mut text = without_keys(text, &["members"]) + "members:\n";
     for Peer { id, name, peer, api, database } in members {
         let role = if database.is_empty() { "witness: true".to_owned() } else { format!("database: {}", json!(database)) };
         text += &format!("  - {{ id: {}, name: {}, peer: {}, api: {}, {role} }}\n", id.0, json!(name), json!(peer), json!(api));
     }
-    parse(&text)?.check().map_err(|why| anyhow!(Reason::ConfigInvalid.tag(why)))?;
+    parse(&text)?.check().map_err(|error| anyhow!(Reason::ConfigInvalid.tag(error)))?;
     Ok(text)
 }
 
 /// Sets the addresses in `ctl.yaml`.
 pub(crate) fn with_addresses(text: &str, members: &[Peer]) -> String {
     let addresses: Vec<&String> = members.iter().map(|member| &member.api).collect();
-    format!("{}addresses: {}\n", without(text, &["addresses"]), json!(addresses))
+    format!("{}addresses: {}\n", without_keys(text, &["addresses"]), json!(addresses))
 }
 
 /// Removes top-level keys with their values.
-pub(crate) fn without(text: &str, keys: &[&str]) -> String {
+pub(crate) fn without_keys(text: &str, keys: &[&str]) -> String {
     let mut is_dropped = false;
     let is_kept = |line: &&str| {
         if line.starts_with(char::is_alphabetic) {
@@ -138,7 +138,7 @@ pub(crate) fn parse(text: &str) -> anyhow::Result<Config> {
     serde_saphyr::from_str(text).with_context(|| Reason::ConfigInvalid.tag("cannot use the first host's configuration"))
 }
 
-/// The values of all `…_file` keys, except database parameters. A witness gets no key to the database or its backups.
+/// The values of all `…_file` keys, except database parameters. A witness gets no database or backup credentials.
 pub(crate) fn named_files(text: &str, witness: bool) -> anyhow::Result<Vec<PathBuf>> {
     fn collect(key: &str, value: &Value) -> Vec<PathBuf> {
         match value {
@@ -148,7 +148,7 @@ pub(crate) fn named_files(text: &str, witness: bool) -> anyhow::Result<Vec<PathB
             _ => Vec::new(),
         }
     }
-    let text = without(text, if witness { &["database", "backup"] } else { &[] });
+    let text = without_keys(text, if witness { &["database", "backup"] } else { &[] });
     Ok(collect("", &serde_saphyr::from_str(&text)?))
 }
 
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_inherits_later_additions_but_nothing_that_describes_the_first_host() {
+    fn replica_inherits_added_settings_but_not_host_specific_ones() {
         let text = inherit(Some(Server { engine: EngineKind::Mysql, binary: "/mysqld".into(), version: Version(8, 4, 0) }));
         let config = parse(&text).unwrap();
         assert!(config.backup.is_some() && text.contains("# Nightly") && !config.own_info().tags.nofailover);

@@ -12,7 +12,7 @@ use anyhow::{Context as _, bail, ensure};
 use regent_core::Reason;
 use regent_sys::fs::{self, File, OpenOptions};
 
-/// Checks the prerequisites of both commands, and excludes a second one until the file is dropped.
+/// Checks the prerequisites of `regent init` and `regent join`, and locks out other runs until the file is dropped.
 pub(crate) fn lock() -> anyhow::Result<File> {
     ensure!(rustix::process::geteuid().is_root(), Reason::AccessDenied.tag("this command sets up services: run it as root"));
     ensure!(Path::new("/run/systemd/system").exists(), "systemd is not running: write a configuration, and use `regent run`");
@@ -32,8 +32,8 @@ pub(crate) fn run(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
 /// Runs `binary --version`. If a user owns the binary or a directory above it, it runs as that user.
 pub(crate) fn version(binary: &Path) -> anyhow::Result<String> {
     let (real, mut timeout) = (fs::canonicalize(binary)?, Command::new("timeout"));
-    let mut owners = real.ancestors().filter_map(|above| fs::symlink_metadata(above).ok());
-    if let Some(owner) = owners.find(|about| about.uid() != 0) {
+    let mut owners = real.ancestors().filter_map(|ancestor| fs::symlink_metadata(ancestor).ok());
+    if let Some(owner) = owners.find(|metadata| metadata.uid() != 0) {
         timeout.uid(owner.uid()).gid(owner.gid());
     }
     run_with(timeout, &real.to_string_lossy(), &["--version"])
@@ -48,8 +48,8 @@ fn run_with(mut timeout: Command, program: &str, arguments: &[&str]) -> anyhow::
 
 /// False for an alias, which disappears when its unit is disabled.
 pub(crate) fn has_unit(unit: &str) -> bool {
-    let shown = run("systemctl", &["show", "--value", "--property=Id,LoadState", unit]);
-    shown.is_ok_and(|shown| shown.lines().eq([unit, "loaded"]))
+    let output = run("systemctl", &["show", "--value", "--property=Id,LoadState", unit]);
+    output.is_ok_and(|output| output.lines().eq([unit, "loaded"]))
 }
 
 pub(crate) fn group_id(name: &str) -> anyhow::Result<u32> {
@@ -62,8 +62,8 @@ pub(crate) fn paths(pattern: &str) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 pub(crate) fn has_entries(directory: &Path) -> bool {
-    let counts = |name: &str| name != "lost+found" && !name.ends_with(".supervisor.lock");
-    fs::read_dir(directory).is_ok_and(|entries| entries.flatten().any(|entry| counts(&entry.file_name().to_string_lossy())))
+    let is_relevant = |name: &str| name != "lost+found" && !name.ends_with(".supervisor.lock");
+    fs::read_dir(directory).is_ok_and(|entries| entries.flatten().any(|entry| is_relevant(&entry.file_name().to_string_lossy())))
 }
 
 pub(crate) fn require_empty(directory: impl AsRef<Path>, remedy: &str) -> anyhow::Result<()> {
@@ -80,8 +80,9 @@ pub(crate) fn memory_mb() -> u64 {
 }
 
 pub(crate) fn address() -> anyhow::Result<IpAddr> {
-    let interfaces = if_addrs::get_if_addrs()?.into_iter().filter(|one| !one.is_loopback() && !one.is_link_local());
-    choose_address(interfaces.map(|one| (one.ip(), one.name)).collect())
+    let interfaces =
+        if_addrs::get_if_addrs()?.into_iter().filter(|interface| !interface.is_loopback() && !interface.is_link_local());
+    choose_address(interfaces.map(|interface| (interface.ip(), interface.name)).collect())
 }
 
 /// Does not guess among several: the default route often has the public address.

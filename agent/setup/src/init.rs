@@ -63,8 +63,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         let config =
             plan.as_ref().map_or_else(|| Ok(Config::load(Path::new(CONFIG))?), |plan| config_text::parse(&plan.config))?;
         let has_ca = plan.as_ref().map_or_else(|| Path::new(CA_DIR).join("ca.key").exists(), |plan| plan.id == FIRST);
-        let elsewhere = format!("this host is already in cluster {}: run `regent init` where {CA_DIR} exists", config.cluster);
-        ensure!(has_ca, Reason::AlreadyBootstrapped.tag(elsewhere));
+        let message = format!("this host is already in cluster {}: run `regent init` where {CA_DIR} exists", config.cluster);
+        ensure!(has_ca, Reason::AlreadyBootstrapped.tag(message));
         require_unchanged(args, &config)?;
         if args.options.dry_run {
             println!("{}", plan::preview(plan.as_ref(), args.options.json));
@@ -82,7 +82,7 @@ fn plan(args: &Args) -> anyhow::Result<Plan> {
     let mut instances = instance::find(engine)?;
     let from = args.adoption.from.as_deref().map(fs::canonicalize).transpose().context("cannot use --from")?;
     let old = plan::to_adopt(&instances, from.as_deref())?;
-    instances.retain(|one| !one.has_data && Some(&one.directory) != from.as_ref());
+    instances.retain(|instance| !instance.has_data && Some(&instance.directory) != from.as_ref());
     let version = old.as_ref().and_then(|old| Version::of(&fs::read_to_string(old.directory.join("PG_VERSION")).ok()?));
     let server = server::choose(&installed, engine, version)?;
     server.check()?;
@@ -99,15 +99,15 @@ fn plan(args: &Args) -> anyhow::Result<Plan> {
     });
     let machine = Machine { address, server: Some(server), cache_mb };
     let mut plan = Plan { disable: instances, adopt: old, ..Plan::new(&template, FIRST, &machine, &[])? };
-    plan.files.extend(first_files(settings));
+    plan.files.extend(initial_files(settings));
     plan.overrides_cache = args.options.cache_mb.is_some();
     let _listeners = (apply::preflight(&plan)?, host::listen(address, args.join_port)?);
-    plan.adopt.iter().try_for_each(|old| adopt::rehearse(&plan, old, &args.adoption))?;
+    plan.adopt.iter().try_for_each(|old| adopt::dry_run(&plan, old, &args.adoption))?;
     Ok(plan)
 }
 
 /// An adopted server brings its own accounts and `settings`.
-fn first_files(settings: Option<String>) -> Vec<File> {
+fn initial_files(settings: Option<String>) -> Vec<File> {
     let secret = |name, readers| File::new(format!("{ETC}/{name}"), readers, token::secret() + "\n");
     let password = |name| secret(name, Readers::AgentAndArchiver);
     let mut files = vec![secret("token", Readers::Agent), password("admin"), password("replication")];
@@ -134,9 +134,9 @@ fn bootstrap(args: &Args, plan: &Plan, config: &Config, lock: &fs::File) -> anyh
     apply::prepare(plan)?;
     if !host::has_entries(Path::new(CA_DIR)) {
         // The rename keeps an interrupted command from leaving half a CA.
-        let stage = tempfile::tempdir_in("/var/lib/regent")?;
-        regent_certs::create(&stage.path().join("ca"), &config.cluster, &[(FIRST.0, config.listen.host.to_string())])?;
-        fs::rename(stage.path().join("ca"), CA_DIR)?;
+        let staging = tempfile::tempdir_in("/var/lib/regent")?;
+        regent_certs::create(&staging.path().join("ca"), &config.cluster, &[(FIRST.0, config.listen.host.to_string())])?;
+        fs::rename(staging.path().join("ca"), CA_DIR)?;
     }
     apply::certificates(FIRST)?.iter().try_for_each(apply::write)?;
     plan.adopt.iter().try_for_each(|old| adopt::run(plan, old, &args.adoption, lock))?;
@@ -144,6 +144,7 @@ fn bootstrap(args: &Args, plan: &Plan, config: &Config, lock: &fs::File) -> anyh
     apply::finish()
 }
 
+/// Waits for the member, starts the join service and prints the `regent join` command.
 async fn invite(args: &Args, config: &Config, changed: bool) -> anyhow::Result<()> {
     let view = cluster::wait_until_ready(config, args.options.timeout).await?;
     let address = SocketAddr::new(config.listen.host, args.join_port);

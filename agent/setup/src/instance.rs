@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::host;
 
 const DATA_DIRS: [&str; 4] = ["/var/lib/postgresql/*/*", "/var/lib/pgsql/data", "/var/lib/pgsql/*/data", "/var/lib/mysql"];
-/// PostgreSQL numbers the databases and files that users create from here.
+/// The first OID that PostgreSQL assigns to user-created databases and files.
 const FIRST_USER_OID: u32 = 16_384;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ pub(crate) fn find(engine: EngineKind) -> anyhow::Result<Vec<Instance>> {
         host::paths("/proc/[0-9]*").filter_map(|path| server_process(&path)).collect();
     let packaged = DATA_DIRS.into_iter().flat_map(host::paths).filter_map(|path| fs::canonicalize(&path).ok());
     let directories: BTreeSet<PathBuf> = packaged.chain(running.keys().cloned()).collect();
-    let mark = if engine == EngineKind::Postgres { "global/pg_control" } else { "mysql" };
+    let marker = if engine == EngineKind::Postgres { "global/pg_control" } else { "mysql" };
     let inspect = |directory: PathBuf| {
         Ok(Instance {
             has_data: has_data(engine, &directory).with_context(|| format!("cannot inspect {}", directory.display()))?,
@@ -54,7 +54,7 @@ pub(crate) fn find(engine: EngineKind) -> anyhow::Result<Vec<Instance>> {
             directory,
         })
     };
-    directories.into_iter().filter(|directory| directory.join(mark).exists()).map(inspect).collect()
+    directories.into_iter().filter(|directory| directory.join(marker).exists()).map(inspect).collect()
 }
 
 /// The data directory and unit of a server that is not in a container.
@@ -81,21 +81,21 @@ fn packaged_units(directory: &Path) -> Vec<String> {
     }
 }
 
-/// Judges by file names, because the server may be stopped or have an unknown password.
+/// Checks only file names, because the server may be stopped or have an unknown password.
 fn has_data(engine: EngineKind, directory: &Path) -> anyhow::Result<bool> {
     let root = glob::Pattern::escape(&directory.to_string_lossy());
     let patterns: &[&str] = if engine == EngineKind::Postgres { &["base/*", "base/*/*", "pg_tblspc/*"] } else { &["*"] };
     for pattern in patterns {
         for path in glob::glob(&format!("{root}/{pattern}"))? {
             let path = path?;
-            let is_users = match &*path.file_name().unwrap_or_default().to_string_lossy() {
+            let is_user_data = match &*path.file_name().unwrap_or_default().to_string_lossy() {
                 name if engine == EngineKind::Postgres => name.parse().is_ok_and(|oid: u32| oid >= FIRST_USER_OID),
                 "mysql" | "sys" | "performance_schema" | "lost+found" => false,
                 // Some MariaDB packages create this database.
                 "test" => fs::read_dir(&path)?.flatten().any(|file| file.file_name() != "db.opt"),
                 name => path.is_dir() && !name.starts_with(['#', '.']),
             };
-            if is_users {
+            if is_user_data {
                 return Ok(true);
             }
         }

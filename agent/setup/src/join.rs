@@ -68,10 +68,10 @@ async fn join(args: &Args, token: &Token) -> anyhow::Result<()> {
         return Ok(());
     }
     if let Some(plan) = &mut pending {
-        if !enter(plan, args.options.timeout).await? {
+        if !start_member(plan, args.options.timeout).await? {
             eprintln!("Another host has joined since this one got the ID {}. Requesting a new ID.", plan.id);
             *plan = negotiate(args, token).await?;
-            ensure!(enter(plan, args.options.timeout).await?, "another host has joined first: repeat this command");
+            ensure!(start_member(plan, args.options.timeout).await?, "another host has joined first: repeat this command");
         }
         apply::finish()?;
     }
@@ -88,7 +88,7 @@ async fn join(args: &Args, token: &Token) -> anyhow::Result<()> {
 
 fn require_unchanged(args: &Args, token: &Token, config: &Config, ca: &str) -> anyhow::Result<()> {
     crate::require_unchanged(&[
-        ("the token's CA", regent_certs::cas(ca)?.iter().any(|ca| token::sha256(&ca.certificate) == token.pin)),
+        ("the token's CA", regent_certs::parse_cas(ca)?.iter().any(|ca| token::sha256(&ca.certificate) == token.pin)),
         ("the choice of --witness", args.witness == config.witness),
         ("--address", args.options.address.is_none_or(|address| address == config.listen.host)),
     ])
@@ -113,8 +113,8 @@ async fn negotiate(args: &Args, token: &Token) -> anyhow::Result<Plan> {
     let deadline = Instant::now() + args.options.timeout;
     while Instant::now() < deadline {
         if let Some(Grant { id, members, files }) = client.call(Call::Admit(candidate)).await? {
-            let stays_inside = files.iter().all(|file| plan::is_shareable(&file.path));
-            ensure!(stays_inside, "{} sent a file outside {ETC}: check whether that host is compromised", args.service);
+            let all_shareable = files.iter().all(|file| plan::is_shareable(&file.path));
+            ensure!(all_shareable, "{} sent a file outside {ETC}: check whether that host is compromised", args.service);
             let mut plan = Plan { disable: draft.disable, ..Plan::new(&cluster.config, id, &machine, &members)? };
             plan.files.extend(files);
             plan.overrides_cache = args.options.cache_mb.is_some();
@@ -125,7 +125,7 @@ async fn negotiate(args: &Args, token: &Token) -> anyhow::Result<Plan> {
     bail!(Reason::OperationPending.tag("another host is still joining: repeat this command in a minute"))
 }
 
-/// Also returns the empty instances.
+/// Inspects this host. Also returns its empty database instances, which must be disabled.
 fn inspect(options: &Options, candidate: Candidate, cluster: &Description) -> anyhow::Result<(Machine, Vec<Instance>)> {
     let (address, engine) = (candidate.address, config_text::parse(&cluster.config)?.engine);
     ensure!(!address.is_loopback(), "other hosts cannot reach {address}: specify another --address");
@@ -147,12 +147,12 @@ fn inspect(options: &Options, candidate: Candidate, cluster: &Description) -> an
 }
 
 /// Starts the member. Returns false, with the services stopped, if the cluster has skipped its ID.
-async fn enter(plan: &Plan, limit: Duration) -> anyhow::Result<bool> {
+async fn start_member(plan: &Plan, timeout: Duration) -> anyhow::Result<bool> {
     apply::prepare(plan)?;
     apply::start(plan)?;
     let config = config_text::parse(&plan.config)?;
     let view =
-        cluster::wait(&config, limit, |view| (view.next_id <= plan.id).then(|| "it is not admitted yet".to_owned())).await?;
+        cluster::wait(&config, timeout, |view| (view.next_id <= plan.id).then(|| "it is not admitted yet".to_owned())).await?;
     let is_member = view.members.iter().any(|member| member.id == plan.id);
     if !is_member {
         apply::withdraw(plan)?;

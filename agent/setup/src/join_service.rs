@@ -11,7 +11,7 @@ use anyhow::{Context as _, ensure};
 use futures_util::{StreamExt as _, stream};
 use jiff::Timestamp;
 use regent_certs::{Holder, PeerName};
-use regent_connlimit::{Limiter, Limits, Slot, Yields};
+use regent_connlimit::{Eviction, Limiter, Limits, Slot};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{MemberId, Reason};
 use regent_node::config::Config;
@@ -23,15 +23,15 @@ use tokio_rustls::TlsAcceptor;
 use crate::config_text::{self, Peer};
 use crate::plan::{self, File, Readers};
 use crate::protocol::{self, Call, Candidate, Description, Grant, Hello, Request};
-use crate::token::{self, RENEW, Token};
+use crate::token::{self, RENEW_HINT, Token};
 use crate::{CA_DIR, CONFIG, CTL_CONFIG, ETC, apply, cluster, host};
 
 const UNIT: &str = "regent-join.service";
 const MAX_CONNECTIONS: usize = 64;
-/// How long other hosts wait for one that has its ID, but has not started its agent.
-const TURN: Duration = Duration::from_secs(60);
+/// How long other hosts wait for a host that has been given an ID, but has not started its agent.
+const ID_RESERVATION: Duration = Duration::from_secs(60);
 
-// `start` passes these.
+// `start` passes these arguments to the service.
 #[derive(clap::Args)]
 pub struct Args {
     listen: SocketAddr,
@@ -41,7 +41,7 @@ pub struct Args {
 
 /// Starts the service with a new token, which replaces the previous one.
 pub(crate) async fn start(listen: SocketAddr, lifetime: Duration) -> anyhow::Result<Token> {
-    let pin = token::sha256(&regent_certs::cas(&apply::read(format!("{CA_DIR}/ca.pem"))?)?[0].certificate);
+    let pin = token::sha256(&regent_certs::parse_cas(&apply::read(format!("{CA_DIR}/ca.pem"))?)?[0].certificate);
     if host::has_unit(UNIT) {
         host::run("systemctl", &["stop", UNIT])?;
     }
@@ -61,7 +61,7 @@ pub(crate) async fn start(listen: SocketAddr, lifetime: Duration) -> anyhow::Res
     ];
     let command = ["/usr/bin/regent", "join-service", &listen.to_string(), &token::sha256(&token.secret), &expires.to_string()];
     host::run("systemd-run", &[&unit[..], &command].concat())?;
-    let is_up = protocol::closed(&[listen.to_string()]).await.is_empty();
+    let is_up = protocol::closed_ports(&[listen.to_string()]).await.is_empty();
     ensure!(is_up, "the join service does not answer on {listen}: read `journalctl -u {UNIT}`");
     Ok(token)
 }
@@ -69,7 +69,7 @@ pub(crate) async fn start(listen: SocketAddr, lifetime: Duration) -> anyhow::Res
 pub fn run(args: &Args) -> anyhow::Result<()> {
     crate::block_on(async {
         let name =
-            PeerName { cluster: Config::load_alone(Path::new(CONFIG))?.cluster, holder: Holder::Member(protocol::SERVICE) };
+            PeerName { cluster: Config::load_unmerged(Path::new(CONFIG))?.cluster, holder: Holder::Member(protocol::SERVICE_ID) };
         let issued = regent_certs::issue(&Path::new(CA_DIR).join("ca.pem"), &Path::new(CA_DIR).join("ca.key"), &name)?;
         let tls = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(issued.chain, issued.key)?;
         let (acceptor, listener) = (TlsAcceptor::from(Arc::new(tls)), TcpListener::bind(args.listen).await?);
@@ -79,18 +79,18 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     })
 }
 
-/// A connection can be evicted until it has shown the token, so strangers cannot keep a host from joining.
+/// A connection can be evicted until it has presented the token, so unauthenticated peers cannot keep a host from joining.
 async fn accept(args: &Args, acceptor: &TlsAcceptor, listener: &TcpListener) {
-    let limiter = Limiter::new(Limits { all: MAX_CONNECTIONS, each: MAX_CONNECTIONS, yields: Yields::Oldest });
+    let limiter = Limiter::new(Limits { all: MAX_CONNECTIONS, each: MAX_CONNECTIONS, yields: Eviction::Oldest });
     let connections = stream::poll_fn(|context| listener.poll_accept(context).map(Some));
     // The margin is for evicted connections that have yet to close.
     let serving = connections.for_each_concurrent(2 * MAX_CONNECTIONS, async |accepted| {
         let Ok((stream, client)) = accepted else { return };
-        let Some(slot) = limiter.enter(client.ip()) else { return };
+        let Some(slot) = limiter.acquire(client.ip()) else { return };
         // The client reports a broken connection.
         tokio::select! {
-            () = slot.sent_away() => {}
-            _result = timeout(protocol::EXCHANGE, serve(args, acceptor, stream, &slot)) => {}
+            () = slot.evicted() => {}
+            _result = timeout(protocol::EXCHANGE_TIMEOUT, serve(args, acceptor, stream, &slot)) => {}
         }
     });
     serving.await;
@@ -98,29 +98,32 @@ async fn accept(args: &Args, acceptor: &TlsAcceptor, listener: &TcpListener) {
 
 async fn serve(args: &Args, acceptor: &TlsAcceptor, stream: TcpStream, slot: &Slot) -> anyhow::Result<()> {
     let client = stream.peer_addr()?.ip();
-    let mut stream = timeout(protocol::CONNECT, acceptor.accept(stream)).await??;
-    let request = timeout(protocol::CONNECT, protocol::receive(&mut stream, 4096)).await??;
-    let reply = answer(args, request, slot).await.map_err(|error| format!("{error:#}"));
-    protocol::send(&mut stream, &reply.inspect_err(|why| eprintln!("Refused {client}: {why}"))).await
+    let mut stream = timeout(protocol::CONNECT_TIMEOUT, acceptor.accept(stream)).await??;
+    let request = timeout(protocol::CONNECT_TIMEOUT, protocol::receive(&mut stream, 4096)).await??;
+    let reply = handle(args, request, slot).await.map_err(|error| format!("{error:#}"));
+    protocol::send(&mut stream, &reply.inspect_err(|error| eprintln!("Refused {client}: {error}"))).await
 }
 
-async fn answer(args: &Args, request: Request, slot: &Slot) -> anyhow::Result<Value> {
+async fn handle(args: &Args, request: Request, slot: &Slot) -> anyhow::Result<Value> {
     let Request::Call { secret, call } = request else {
         return Ok(json!(Hello { version: protocol::VERSION.to_owned(), ca: apply::read(format!("{CA_DIR}/ca.pem"))? }));
     };
     // The time that it takes to compare hashes reveals nothing about the secret.
     let is_valid = token::sha256(secret) == args.secret_sha256 && Timestamp::now() < args.expires;
-    ensure!(is_valid, Reason::AccessDenied.tag(format!("the join token is wrong, or a newer one has replaced it: {RENEW}")));
-    ensure!(slot.keep(), Reason::Unavailable.tag("the join service has too many connections: try again"));
-    let config = Config::load_alone(Path::new(CONFIG))?;
+    ensure!(is_valid, Reason::AccessDenied.tag(format!("the join token is wrong, or a newer one has replaced it: {RENEW_HINT}")));
+    ensure!(slot.try_set_active(), Reason::Unavailable.tag("the join service has too many connections: try again"));
+    let config = Config::load_unmerged(Path::new(CONFIG))?;
     // The Raft leader moves when the third member joins.
-    let view = cluster::wait(&config, protocol::EXCHANGE / 2, |view| server_version(view).is_none().then(|| view.status.clone()));
+    let view = cluster::wait(&config, protocol::EXCHANGE_TIMEOUT / 2, |view| {
+        server_version(view).is_none().then(|| view.status.clone())
+    });
     let view = view.await.ok().with_context(|| Reason::Unavailable.tag("the cluster has no primary: see `regentctl list`"))?;
     Ok(match call {
         Call::Describe => json!(describe(&view).await?),
         Call::Probe(candidate) => {
             let new = Peer::new(view.next_id, candidate.address, candidate.witness, &config);
-            let addresses: Vec<String> = [new.peer, new.api, new.database].into_iter().filter(|one| !one.is_empty()).collect();
+            let addresses: Vec<String> =
+                [new.peer, new.api, new.database].into_iter().filter(|address| !address.is_empty()).collect();
             protocol::require_open(&args.listen.ip().to_string(), &addresses).await?;
             Value::Null
         }
@@ -141,7 +144,7 @@ fn members(view: &ClusterView) -> Vec<Peer> {
         api: member.api_address.clone(),
         database: member.database_address.clone(),
     };
-    view.members.iter().filter(|member| member.standing != "leaving" && !member.id.is_outside()).map(peer).collect()
+    view.members.iter().filter(|member| member.standing != "leaving" && !member.id.is_source()).map(peer).collect()
 }
 
 async fn describe(view: &ClusterView) -> anyhow::Result<Description> {
@@ -150,7 +153,7 @@ async fn describe(view: &ClusterView) -> anyhow::Result<Description> {
         endpoints.extend([member.peer_address.clone(), member.api_address.clone()]);
         endpoints.extend((member.writable || member.in_sync_set).then(|| member.database_address.clone()));
     }
-    let closed = protocol::closed(&endpoints).await;
+    let closed = protocol::closed_ports(&endpoints).await;
     endpoints.retain(|endpoint| !closed.contains(endpoint));
     let server_version = server_version(view).unwrap_or_default();
     Ok(Description { config: apply::read(CONFIG)?, server_version, members: members(view), next_id: view.next_id, endpoints })
@@ -177,16 +180,16 @@ fn admit(config: &Config, view: &ClusterView, candidate: Candidate) -> anyhow::R
 fn last_issued() -> Option<(MemberId, Duration)> {
     let inspect = |path: &Path| {
         let id = path.file_stem()?.to_str()?.strip_prefix('m')?.parse().ok()?;
-        Some((MemberId(id), path.metadata().ok()?.modified().ok()?.elapsed().unwrap_or(TURN)))
+        Some((MemberId(id), path.metadata().ok()?.modified().ok()?.elapsed().unwrap_or(ID_RESERVATION)))
     };
     host::paths(&format!("{CA_DIR}/m*.pem")).filter_map(|path| inspect(&path)).max()
 }
 
-/// The cluster admits IDs only in ascending order, so hosts take turns. No ID is issued twice.
-fn next_id(of_cluster: MemberId, last_issued: Option<(MemberId, Duration)>) -> Option<MemberId> {
+/// The cluster admits IDs only in ascending order, so hosts join one at a time. No ID is issued twice.
+fn next_id(cluster_next: MemberId, last_issued: Option<(MemberId, Duration)>) -> Option<MemberId> {
     match last_issued {
-        Some((pending, age)) if pending >= of_cluster => (age >= TURN).then_some(MemberId(pending.0 + 1)),
-        _ => Some(of_cluster),
+        Some((pending, age)) if pending >= cluster_next => (age >= ID_RESERVATION).then_some(MemberId(pending.0 + 1)),
+        _ => Some(cluster_next),
     }
 }
 
@@ -195,9 +198,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_take_turns_and_an_abandoned_id_is_skipped() {
+    fn hosts_join_one_at_a_time_and_an_abandoned_id_is_skipped() {
         let next = |issued, age| next_id(MemberId(3), Some((MemberId(issued), age))).map(|id| id.0);
-        assert_eq!([next(2, Duration::ZERO), next(3, Duration::ZERO), next(3, TURN)], [Some(3), None, Some(4)]);
+        assert_eq!([next(2, Duration::ZERO), next(3, Duration::ZERO), next(3, ID_RESERVATION)], [Some(3), None, Some(4)]);
     }
 
     #[test]
@@ -206,14 +209,14 @@ mod tests {
             let directory = tempfile::tempdir()?;
             let [ca, key] = ["ca.pem", "ca.key"].map(|file| directory.path().join(file));
             regent_certs::create(directory.path(), "shop", &[])?;
-            let name = PeerName { cluster: "shop".to_owned(), holder: Holder::Member(protocol::SERVICE) };
+            let name = PeerName { cluster: "shop".to_owned(), holder: Holder::Member(protocol::SERVICE_ID) };
             let issued = regent_certs::issue(&ca, &key, &name)?;
             let tls = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(issued.chain, issued.key)?;
             let (acceptor, listener) = (TlsAcceptor::from(Arc::new(tls)), TcpListener::bind("127.0.0.1:0").await?);
             let args = Args { listen: listener.local_addr()?, secret_sha256: String::new(), expires: Timestamp::MAX };
             let mut roots = rustls::RootCertStore::empty();
-            roots.add(regent_certs::cas(&apply::read(ca)?)?.remove(0).certificate)?;
-            let (connector, name) = protocol::verified(roots.into(), protocol::SERVICE)?;
+            roots.add(regent_certs::parse_cas(&apply::read(ca)?)?.remove(0).certificate)?;
+            let (connector, name) = protocol::verified_tls(roots.into(), protocol::SERVICE_ID)?;
             let clients = async {
                 let mut idle = Vec::new();
                 for _ in 0..5 * MAX_CONNECTIONS {
@@ -226,7 +229,7 @@ mod tests {
             // Waiting for the idle connections to time out would take five rounds.
             tokio::select! {
                 () = accept(&args, &acceptor, &listener) => unreachable!("the service never stops"),
-                reply = timeout(4 * protocol::CONNECT, clients) => assert!(reply??.is_err_and(|why| Reason::AccessDenied.is_in(&why))),
+                reply = timeout(4 * protocol::CONNECT_TIMEOUT, clients) => assert!(reply??.is_err_and(|error| Reason::AccessDenied.is_in(&error))),
             }
             Ok(())
         };

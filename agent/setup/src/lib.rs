@@ -38,7 +38,7 @@ const CONFIG: &str = "/etc/regent/regent.yaml";
 const CTL_CONFIG: &str = "/etc/regent/ctl.yaml";
 const TLS_DIR: &str = "/etc/regent/tls";
 const CLIENT_RULES: &str = "/etc/regent/client-rules.conf";
-/// Not in `/etc/regent`, which operators open to the agent's group and copy between hosts.
+/// Not in `/etc/regent`, which operators make readable for the agent's group and copy between hosts.
 const CA_DIR: &str = "/var/lib/regent/ca";
 const AGENT_DIR: &str = "/var/lib/regent/agent";
 const DATA_DIR: &str = "/var/lib/regent/db/data";
@@ -86,7 +86,7 @@ fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
 }
 
-/// Takes flags, and whether each agrees with the existing configuration.
+/// Fails if a flag contradicts the existing configuration. Each pair is a flag and whether it agrees.
 fn require_unchanged(flags: &[(&str, bool)]) -> anyhow::Result<()> {
     let Some((flag, _)) = flags.iter().find(|(_, agrees)| !agrees) else { return Ok(()) };
     let message = format!("this host is already set up, and {flag} contradicts {CONFIG}: repeat the original command");

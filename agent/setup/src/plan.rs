@@ -38,7 +38,7 @@ pub(crate) struct Plan {
     pub(crate) disable: Vec<Instance>,
     pub(crate) adopt: Option<Instance>,
     pub(crate) units: Vec<String>,
-    /// Whether `--cache-mb` replaces the size that an adopted server brought.
+    /// Whether `--cache-mb` overrides the cache size of an adopted server.
     #[serde(default)]
     pub(crate) overrides_cache: bool,
 }
@@ -52,16 +52,16 @@ impl File {
 impl Plan {
     /// The caller adds passwords and certificates. `others` are the existing members.
     pub(crate) fn new(template: &str, id: MemberId, machine: &Machine, others: &[Peer]) -> anyhow::Result<Self> {
-        let like = config_text::parse(template)?;
-        let members = with_member(others, Peer::new(id, machine.address, machine.server.is_none(), &like));
+        let base = config_text::parse(template)?;
+        let members = with_member(others, Peer::new(id, machine.address, machine.server.is_none(), &base));
         let config = config_text::for_member(template, id, machine, &members)?;
         let ctl = config_text::with_addresses(&format!("ca: {TLS_DIR}/ca.pem\ntoken_file: {ETC}/token\n"), &members);
         let mut files = vec![File::new(CTL_CONFIG, Readers::Agent, ctl)];
         let mut units = vec!["regent-agent".to_owned()];
-        if let (Some(server), Some(database)) = (&machine.server, &like.database) {
+        if let (Some(server), Some(database)) = (&machine.server, &base.database) {
             files.extend(drop_ins(server, &database.data_dir)?);
             units.insert(0, "regent-supervisor".to_owned());
-            units.extend(like.backup.is_some().then(|| "regent-archive".to_owned()));
+            units.extend(base.backup.is_some().then(|| "regent-archive".to_owned()));
         }
         Ok(Self { id, config, files, disable: Vec::new(), adopt: None, units, overrides_cache: false })
     }
@@ -123,26 +123,27 @@ fn drop_ins(server: &Server, data_dir: &Path) -> anyhow::Result<[File; 2]> {
 
 /// The instance that `regent init` adopts.
 pub(crate) fn to_adopt(instances: &[Instance], from: Option<&Path>) -> anyhow::Result<Option<Instance>> {
-    let chosen: Vec<&Instance> = instances.iter().filter(|one| from.map_or(one.has_data, |from| one.directory == from)).collect();
+    let chosen: Vec<&Instance> =
+        instances.iter().filter(|instance| from.map_or(instance.has_data, |from| instance.directory == from)).collect();
     match (&chosen[..], from) {
         ([], Some(from)) => bail!("no server runs on {}: start it, or correct --from", from.display()),
-        ([one, other, ..], _) => {
-            bail!("both {} and {} hold data: choose one with --from", one.directory.display(), other.directory.display())
+        ([instance, other, ..], _) => {
+            bail!("both {} and {} hold data: choose one with --from", instance.directory.display(), other.directory.display())
         }
         _ => Ok(chosen.first().copied().cloned()),
     }
 }
 
 /// Less than a pod's share, because the host also runs the servers that verify backups. MySQL rounds up to 128 MiB.
-pub(crate) fn cache_mb(engine: EngineKind, memory_mb: u64, given: Option<u64>) -> anyhow::Result<u64> {
+pub(crate) fn cache_mb(engine: EngineKind, memory_mb: u64, requested: Option<u64>) -> anyhow::Result<u64> {
     let share = if engine == EngineKind::Postgres { memory_mb / 4 } else { memory_mb / 2 };
-    match given {
-        Some(given) if given >= memory_mb => bail!("this host has only {memory_mb} MiB of memory: lower --cache-mb"),
-        _ => Ok(given.unwrap_or_else(|| (share / 128).max(1) * 128)),
+    match requested {
+        Some(requested) if requested >= memory_mb => bail!("this host has only {memory_mb} MiB of memory: lower --cache-mb"),
+        _ => Ok(requested.unwrap_or_else(|| (share / 128).max(1) * 128)),
     }
 }
 
-/// The first `server-settings.yaml`: a larger cache needs more log between checkpoints.
+/// The initial `server-settings.yaml`. A larger cache needs more WAL or redo log between checkpoints.
 pub(crate) fn server_settings(server: &Server, cache_mb: u64) -> String {
     let redo = (cache_mb / 8).clamp(128, 2048);
     match server.engine {
@@ -159,20 +160,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_files_of_regents_configuration_are_shared() {
+    fn only_files_under_etc_regent_are_shareable() {
         let paths = ["/etc/regent/tls/ca.pem", "/etc/regent/../shadow", "/etc/regent-proxy/token", "/etc/regent"];
         assert_eq!(paths.map(|path| is_shareable(Path::new(path))), [true, false, false, false]);
     }
 
     #[test]
-    fn the_instance_with_data_is_adopted_and_two_need_a_choice() {
+    fn only_instance_with_data_is_adopted_and_several_require_from() {
         let all = [("/empty", false), ("/a", true), ("/b", true)].map(|(directory, has_data)| Instance {
             directory: directory.into(),
             has_data,
             is_running: true,
             unit: None,
         });
-        let adopted = |count, from: Option<&str>| to_adopt(&all[..count], from.map(Path::new)).map(|one| Some(one?.directory));
+        let adopted =
+            |count, from: Option<&str>| to_adopt(&all[..count], from.map(Path::new)).map(|found| Some(found?.directory));
         assert_eq!(adopted(1, None).unwrap(), None);
         assert_eq!(adopted(2, None).unwrap(), Some("/a".into()));
         assert_eq!(adopted(3, Some("/b")).unwrap(), Some("/b".into()));
@@ -180,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cache_follows_the_memory() {
+    fn default_cache_size_scales_with_memory() {
         assert_eq!([400, 15_900].map(|memory| cache_mb(EngineKind::Postgres, memory, None).unwrap()), [128, 3968]);
         assert_eq!(cache_mb(EngineKind::Mysql, 15_900, None).unwrap(), 7936);
         assert!(cache_mb(EngineKind::Mysql, 2048, Some(4096)).is_err());

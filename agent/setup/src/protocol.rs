@@ -20,19 +20,19 @@ use tokio_rustls::TlsConnector;
 
 use crate::config_text::Peer;
 use crate::plan::File;
-use crate::token::{self, RENEW, Token};
+use crate::token::{self, RENEW_HINT, Token};
 
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The ID in the join service's certificate. No member has it, so none can pose as the service to collect the secret.
-pub(crate) const SERVICE: MemberId = MemberId::OUTSIDE;
-pub(crate) const CONNECT: Duration = Duration::from_secs(5);
-pub(crate) const EXCHANGE: Duration = Duration::from_secs(60);
+pub(crate) const SERVICE_ID: MemberId = MemberId::SOURCE;
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 type Tls = (TlsConnector, ServerName<'static>);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// This and its reply must never change: they detect different versions.
+    /// This request and its reply must never change, because they detect a version mismatch.
     Hello,
     Call {
         secret: String,
@@ -46,7 +46,7 @@ pub(crate) enum Call {
     Describe,
     /// Fails unless the service reaches the candidate's ports.
     Probe(Candidate),
-    /// Returns a [`Grant`], or nothing while it is another host's turn.
+    /// Returns a [`Grant`], or `None` while another host is joining.
     Admit(Candidate),
 }
 
@@ -79,7 +79,7 @@ pub(crate) struct Grant {
     pub(crate) files: Vec<File>,
 }
 
-/// A join service whose CA matches the token's pin.
+/// A client of a join service whose CA matches the token's pin.
 pub(crate) struct Client<'a> {
     address: &'a str,
     token: &'a Token,
@@ -92,18 +92,19 @@ impl<'a> Client<'a> {
     pub(crate) async fn open(address: &'a str, token: &'a Token) -> anyhow::Result<Self> {
         let stream = connect(address, token).await?;
         let local = stream.local_addr()?.ip();
-        let anybody = Arc::new(SignedBy::anybody(&rustls::crypto::ring::default_provider()));
-        let unverified = ClientConfig::builder().dangerous().with_custom_certificate_verifier(anybody).with_no_client_auth();
-        let tls = (Arc::new(unverified).into(), PeerName::dns(SERVICE).try_into()?);
+        let accept_any = Arc::new(SignedBy::insecure(&rustls::crypto::ring::default_provider()));
+        let unverified = ClientConfig::builder().dangerous().with_custom_certificate_verifier(accept_any).with_no_client_auth();
+        let tls = (Arc::new(unverified).into(), PeerName::dns(SERVICE_ID).try_into()?);
         let hello: Hello = exchange(stream, tls, &Request::Hello).await?;
-        let Some(ca) = regent_certs::cas(&hello.ca)?.into_iter().find(|ca| token::sha256(&ca.certificate) == token.pin) else {
-            bail!(Reason::AccessDenied.tag(format!("the CA of {address} does not match the join token: {RENEW}")));
+        let Some(ca) = regent_certs::parse_cas(&hello.ca)?.into_iter().find(|ca| token::sha256(&ca.certificate) == token.pin)
+        else {
+            bail!(Reason::AccessDenied.tag(format!("the CA of {address} does not match the join token: {RENEW_HINT}")));
         };
         let versions = format!("{address} runs Regent {}, but this host has {VERSION}", hello.version.escape_debug());
         ensure!(hello.version == VERSION, Reason::VersionMismatch.tag(format!("{versions}: install the same version on both")));
         let mut roots = RootCertStore::empty();
         roots.add(ca.certificate)?;
-        Ok(Self { address, token, tls: verified(roots.into(), SERVICE)?, local })
+        Ok(Self { address, token, tls: verified_tls(roots.into(), SERVICE_ID)?, local })
     }
 
     pub(crate) async fn call<T: DeserializeOwned>(&self, call: Call) -> anyhow::Result<T> {
@@ -112,20 +113,20 @@ impl<'a> Client<'a> {
     }
 }
 
-pub(crate) fn verified(roots: Arc<RootCertStore>, id: MemberId) -> anyhow::Result<Tls> {
+pub(crate) fn verified_tls(roots: Arc<RootCertStore>, id: MemberId) -> anyhow::Result<Tls> {
     let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
     Ok((Arc::new(config).into(), PeerName::dns(id).try_into()?))
 }
 
 async fn connect(address: &str, token: &Token) -> anyhow::Result<TcpStream> {
-    match timeout(CONNECT, TcpStream::connect(address)).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+    match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
         Ok(stream) => Ok(stream),
         Err(_) if Timestamp::now() >= token.expires => {
-            bail!(Reason::AccessDenied.tag(format!("the join token expired at {}: {RENEW}", token.expires)))
+            bail!(Reason::AccessDenied.tag(format!("the join token expired at {}: {RENEW_HINT}", token.expires)))
         }
         Err(error) => {
             bail!(Reason::MemberUnreachable.tag(format!(
-                "this host cannot reach {address} ({error}): open that port in the firewall. If it is open, {RENEW}"
+                "this host cannot reach {address} ({error}): open that port in the firewall. If it is open, {RENEW_HINT}"
             )))
         }
     }
@@ -133,14 +134,14 @@ async fn connect(address: &str, token: &Token) -> anyhow::Result<TcpStream> {
 
 async fn exchange<T: DeserializeOwned>(stream: TcpStream, (connector, name): Tls, request: &Request) -> anyhow::Result<T> {
     let address = stream.peer_addr()?;
-    let talk = async {
+    let round_trip = async {
         let mut stream = connector.connect(name, stream).await?;
         send(&mut stream, request).await?;
         receive::<Result<T, String>>(&mut stream, 16 << 20).await
     };
-    let reply = timeout(EXCHANGE, talk).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    let reply = timeout(EXCHANGE_TIMEOUT, round_trip).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
     reply
-        .map_err(|error| anyhow!("{address} does not answer as the join service ({error}): {RENEW}"))?
+        .map_err(|error| anyhow!("{address} does not answer as the join service ({error}): {RENEW_HINT}"))?
         .map_err(anyhow::Error::msg)
 }
 
@@ -156,20 +157,20 @@ pub(crate) async fn receive<T: DeserializeOwned>(stream: &mut (impl AsyncRead + 
 }
 
 /// The addresses that accept no connection for some seconds.
-pub(crate) async fn closed(addresses: &[String]) -> Vec<String> {
+pub(crate) async fn closed_ports(addresses: &[String]) -> Vec<String> {
     let probe = async |address: &String| {
         let connect = async {
             while TcpStream::connect(address).await.is_err() {
                 sleep(Duration::from_millis(250)).await;
             }
         };
-        timeout(CONNECT, connect).await.is_err().then(|| address.clone())
+        timeout(CONNECT_TIMEOUT, connect).await.is_err().then(|| address.clone())
     };
     join_all(addresses.iter().map(probe)).await.into_iter().flatten().collect()
 }
 
 pub(crate) async fn require_open(from: &str, addresses: &[String]) -> anyhow::Result<()> {
-    let closed = closed(addresses).await;
+    let closed = closed_ports(addresses).await;
     let message = format!("{from} cannot reach {}: allow that in the firewall, between all members", closed.join(", "));
     ensure!(closed.is_empty(), Reason::MemberUnreachable.tag(message));
     Ok(())

@@ -30,8 +30,8 @@ pub(crate) struct Server {
 
 impl Server {
     fn parse(binary: &Path, banner: &str) -> Option<Self> {
-        let marks = [("PostgreSQL", EngineKind::Postgres), ("MariaDB", EngineKind::Mariadb), (" Ver ", EngineKind::Mysql)];
-        let (_, engine) = marks.into_iter().find(|(mark, _)| banner.contains(mark))?;
+        let markers = [("PostgreSQL", EngineKind::Postgres), ("MariaDB", EngineKind::Mariadb), (" Ver ", EngineKind::Mysql)];
+        let (_, engine) = markers.into_iter().find(|(marker, _)| banner.contains(marker))?;
         Some(Self { engine, binary: binary.to_owned(), version: Version::of(banner)? })
     }
 
@@ -40,10 +40,10 @@ impl Server {
     }
 
     pub(crate) fn title(&self) -> String {
-        format!("{} {}", self.engine, self.version.shown(self.engine))
+        format!("{} {}", self.engine, self.version.display(self.engine))
     }
 
-    /// Checks what the server needs beside its binary.
+    /// Checks the server's prerequisites other than its binary.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
         let (user, binary) = (self.user(), self.binary.display());
         ensure!(host::run("id", &[user]).is_ok(), "the user {user}, who runs the server, does not exist: create it");
@@ -60,12 +60,12 @@ impl Server {
     }
 }
 
-/// The newest first.
-pub(crate) fn installed(given: Option<&Path>) -> anyhow::Result<Vec<Server>> {
+/// Returns the installed servers, newest first.
+pub(crate) fn installed(explicit: Option<&Path>) -> anyhow::Result<Vec<Server>> {
     let inspect = |binary: &Path| Server::parse(binary, &host::version(binary).ok()?);
-    if let Some(binary) = given {
-        let wrong = || format!("{} is not a working postgres, mysqld or mariadbd: correct --server", binary.display());
-        return Ok(vec![inspect(binary).with_context(|| Reason::ProgramMissing.tag(wrong()))?]);
+    if let Some(binary) = explicit {
+        let message = || format!("{} is not a working postgres, mysqld or mariadbd: correct --server", binary.display());
+        return Ok(vec![inspect(binary).with_context(|| Reason::ProgramMissing.tag(message()))?]);
     }
     let mut found: Vec<Server> = BINARIES.into_iter().flat_map(host::paths).filter_map(|binary| inspect(&binary)).collect();
     found.sort_by_key(|server| Reverse(server.version));
@@ -83,18 +83,18 @@ pub(crate) fn only_engine(installed: &[Server]) -> anyhow::Result<EngineKind> {
 /// The first server of `engine` that can both clone and be cloned by a server of version `peer`.
 pub(crate) fn choose(installed: &[Server], engine: EngineKind, peer: Option<Version>) -> anyhow::Result<Server> {
     let compatible = |own: Version, peer| match engine {
-        EngineKind::Mysql => own.clones(peer),
-        _ => !own.outruns(peer, engine) && !peer.outruns(own, engine),
+        EngineKind::Mysql => own.can_clone(peer),
+        _ => !own.is_newer_major(peer, engine) && !peer.is_newer_major(own, engine),
     };
     let fits = |server: &&Server| server.engine == engine && peer.is_none_or(|peer| compatible(server.version, peer));
     let Some(server) = installed.iter().find(fits) else {
-        let version = peer.map(|peer| format!(" {}", peer.shown(engine))).unwrap_or_default();
+        let version = peer.map(|peer| format!(" {}", peer.display(engine))).unwrap_or_default();
         bail!(Reason::VersionMismatch.tag(format!(
             "the cluster needs {engine}{version}, but this host has {}: install that server, or specify it with --server",
             titles(installed)
         )));
     };
-    let verdict = versions::judge(engine, &server.version.shown(engine));
+    let verdict = versions::check_version(engine, &server.version.display(engine));
     ensure!(!verdict.refuses(true), Reason::VersionMismatch.tag(verdict.message));
     Ok(server.clone())
 }

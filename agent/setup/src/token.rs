@@ -6,11 +6,11 @@ use regent_core::Reason;
 use regent_node::random;
 use ring::digest::{SHA256, digest};
 
-pub(crate) const RENEW: &str = "run `regent init` on the first host again, and use the line that it prints";
+pub(crate) const RENEW_HINT: &str = "run `regent init` on the first host again, and use the line that it prints";
 
 pub(crate) struct Token {
     pub(crate) secret: String,
-    /// Only tells an expired token from a closed port. The join service enforces the expiry.
+    /// Used only to distinguish an expired token from a closed port. The join service enforces the expiry.
     pub(crate) expires: Timestamp,
     pub(crate) pin: String,
 }

@@ -13,29 +13,30 @@ use anyhow::{Context as _, bail, ensure};
 use regent_node::config::Config;
 use regent_sys::fs::{self, Permissions};
 
-use super::{ACCEPTED, POLL, RELOAD, SOCKET, identity, ports, socket_in};
+use super::{ACCEPTED, POLL_INTERVAL, RELOAD, SOCKET, identity, ports, socket_in};
 use crate::children::Children;
 
-const READ_LIMIT: Duration = Duration::from_secs(5);
-const CHECK_LIMIT: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Reloader {
     binary: PathBuf,
     config: PathBuf,
     /// The flags that describe this agent to the check.
-    running: Vec<String>,
+    check_args: Vec<String>,
     children: Children,
 }
 
-/// Accepts `regent reload` from now on. An agent that cannot, for example on a full disk, still runs.
+/// Starts accepting `regent reload`. If that fails, for example on a full disk, the agent still runs.
 pub(crate) fn listen(config: &Config, path: &Path, children: &Children) {
-    // The path by which it was started may be a link that an upgrade repoints.
-    let called = std::env::args_os().next().map(PathBuf::from).filter(|path| path.is_absolute());
-    let running = ports(config).map(|port| format!("--running-on={port}")).chain([format!("--running-as={}", identity(config))]);
+    // Prefer the path that the agent was started with: it may be a symlink that an upgrade repoints.
+    let argv0 = std::env::args_os().next().map(PathBuf::from).filter(|path| path.is_absolute());
+    let check_args =
+        ports(config).map(|port| format!("--running-on={port}")).chain([format!("--running-as={}", identity(config))]);
     let reloader = Reloader {
-        binary: called.unwrap_or_else(regent_node::own_binary::path),
+        binary: argv0.unwrap_or_else(regent_node::own_binary::path),
         config: path.to_owned(),
-        running: running.collect(),
+        check_args: check_args.collect(),
         children: children.clone(),
     };
     let thread = thread::Builder::new().name("reload".to_owned());
@@ -57,25 +58,23 @@ fn bind(directory: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-// === impl Reloader ===
-
 impl Reloader {
     fn serve(&self, listener: &UnixListener) {
         loop {
             let Ok((mut client, _)) = listener.accept() else {
-                thread::sleep(POLL);
+                thread::sleep(POLL_INTERVAL);
                 continue;
             };
-            if let Err(error) = self.answer(&mut client) {
+            if let Err(error) = self.handle(&mut client) {
                 tracing::warn!("Reload refused: {error:#}");
                 let _gone = write!(client, "{error:#}");
             }
         }
     }
 
-    fn answer(&self, client: &mut UnixStream) -> anyhow::Result<()> {
+    fn handle(&self, client: &mut UnixStream) -> anyhow::Result<()> {
         let mut request = [0];
-        client.set_read_timeout(Some(READ_LIMIT))?;
+        client.set_read_timeout(Some(READ_TIMEOUT))?;
         client.read_exact(&mut request)?;
         self.check()?;
         client.write_all(ACCEPTED.as_bytes())?;
@@ -84,9 +83,9 @@ impl Reloader {
         }
         let had_archiver = self.children.stop_archiver();
         tracing::info!(binary = %self.binary.display(), "Reloading the agent; the server keeps running");
-        let mut successor = Command::new(&self.binary);
-        self.children.pass_to(&mut successor);
-        let error = successor.args(std::env::args_os().skip(1)).exec();
+        let mut new_agent = Command::new(&self.binary);
+        self.children.pass_to(&mut new_agent);
+        let error = new_agent.args(std::env::args_os().skip(1)).exec();
         if had_archiver {
             self.children.start_archiver(&self.config);
         }
@@ -95,14 +94,14 @@ impl Reloader {
 
     fn check(&self) -> anyhow::Result<()> {
         let mut command = Command::new(&self.binary);
-        command.arg("reload").arg("--config").arg(&self.config).args(&self.running).stderr(Stdio::piped());
+        command.arg("reload").arg("--config").arg(&self.config).args(&self.check_args).stderr(Stdio::piped());
         let mut child = command.spawn().with_context(|| format!("cannot run {}", self.binary.display()))?;
-        let until = Instant::now() + CHECK_LIMIT;
+        let deadline = Instant::now() + CHECK_TIMEOUT;
         while child.try_wait()?.is_none() {
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 child.kill()?;
             }
-            thread::sleep(POLL);
+            thread::sleep(POLL_INTERVAL);
         }
         let output = child.wait_with_output()?;
         let message = String::from_utf8_lossy(&output.stderr);

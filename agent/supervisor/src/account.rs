@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::Error;
 use crate::options::Options;
 
-/// A user with its groups, by number.
+/// The numeric ids of a user and its groups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Account {
     pub(crate) uid: u32,
@@ -19,10 +19,8 @@ pub(crate) struct Account {
     pub(crate) groups: Vec<u32>,
 }
 
-// === impl Account ===
-
 impl Account {
-    /// The account that the options name; `None` when they name none, or the one that the process already has.
+    /// The server's account. `None` if the options name no user, or the current one.
     pub(crate) fn of(options: &Options) -> Result<Option<Self>, Error> {
         Self::look_up(options.user.as_deref(), options.root.as_deref())
     }
@@ -42,12 +40,12 @@ impl Account {
         Ok(Some(account))
     }
 
-    /// Whose a file is.
-    pub(crate) fn owning(file: &fs::Metadata) -> Self {
+    /// The owner of a file.
+    pub(crate) fn owner_of(file: &fs::Metadata) -> Self {
         Self { uid: file.uid(), gid: file.gid(), groups: Vec::new() }
     }
 
-    /// The agent's account, on this machine; `None` where it is the supervisor's own user.
+    /// The agent's account on this machine. `None` if it is the supervisor's own user.
     pub(crate) fn of_agent(options: &Options) -> Result<Option<Self>, Error> {
         let Some(user) = &options.agent else { return Ok(None) };
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
@@ -105,13 +103,13 @@ mod tests {
     const GROUP: &str = "root:x:0:\nmysql:x:28:\nssl-cert:x:115:postgres,mysql\n";
 
     #[test]
-    fn a_name_brings_its_groups() {
+    fn user_name_resolves_with_its_groups() {
         let account = Account::parse("mysql", PASSWD, GROUP).unwrap();
         assert_eq!(account, Account { uid: 27, gid: 28, groups: vec![115] });
     }
 
     #[test]
-    fn a_number_needs_no_entry() {
+    fn numeric_user_needs_no_passwd_entry() {
         assert_eq!(Account::parse("999:998", PASSWD, GROUP).unwrap(), Account { uid: 999, gid: 998, groups: vec![] });
         assert_eq!(Account::parse("999", PASSWD, GROUP).unwrap(), Account { uid: 999, gid: 999, groups: vec![] });
         assert!(Account::parse("nobody-here", PASSWD, GROUP).is_err());

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   binlog.000007   … 41 | 42 │ 43 | 44      the successor holds the first 42
-//!                             └ kept in unacknowledged.binlog, for people
+//!                             └ saved in unacknowledged.binlog for the operator
 //! ```
 //!
 //! Only a trailing run of this server's own transactions is removed. The server must be stopped, and anything unexpected is left
@@ -24,90 +24,89 @@ use crate::files::{no_follow, remove, sync_dir};
 use regent_logformat::binlog::{FORMAT, HEADER, Header, MAGIC, number};
 use regent_sys::fs::{self, File, OpenOptions};
 
-pub use mariadb::{cut_prepared, note_start};
-pub use mysql::cut;
+pub use crate::compat::binlog::*;
+pub use mariadb::{record_start, truncate_prepared};
+pub use mysql::truncate;
 
 /// Lists the binlogs: `--log-bin`.
 const INDEX: &str = "binlog.index";
-/// What was cut off last: a log of its own, which `mysqlbinlog` reads.
-const KEPT: &str = "unacknowledged.binlog";
-/// So much of an event tells whose transaction it begins, or which table it changes.
-const BEGINNING: usize = 160;
-const BUFFER: usize = 64 << 10;
+/// The most recently removed transactions, as a binlog that `mysqlbinlog` can read.
+const SAVED_TAIL: &str = "unacknowledged.binlog";
+/// Enough of an event body to identify its GTID or its table.
+const BODY_PREFIX_LEN: usize = 160;
+const BUFFER_SIZE: usize = 64 << 10;
 
-/// An event, as far as it is read.
+/// The header fields and body prefix of an event.
 struct Event<'a> {
     kind: u8,
     server: u32,
-    /// At most [`BEGINNING`] bytes.
+    /// At most [`BODY_PREFIX_LEN`] bytes.
     body: &'a [u8],
 }
 
-/// What an event means for the cut.
-enum Meaning {
-    /// It goes or stays with its transaction.
-    Nothing,
-    /// It must stay, and so must all before it.
-    Stays,
-    /// It begins a transaction of this server's that the successor lacks.
-    Goes,
-    /// Nothing may be cut from this log.
-    Refuses,
+/// How an event affects the truncation.
+enum Action {
+    /// It is removed or kept with its transaction.
+    Neutral,
+    /// It must be kept, and so must all earlier events.
+    Keep,
+    /// It starts one of this server's transactions that the successor lacks.
+    Remove,
+    /// This binlog must not be truncated.
+    Abort,
 }
 
-/// The end of the newest log that the successor lacks.
+/// The trailing transactions of the newest binlog that the successor lacks.
 #[derive(Debug)]
-struct Surplus {
-    /// As the index has it.
+struct UnackedTail {
+    /// The file name as listed in the index.
     name: String,
     file: File,
-    cut: Cut,
+    cut: CutPoint,
 }
 
-/// Where a log is cut.
+/// Where a binlog is truncated.
 #[derive(Debug, Default, PartialEq)]
-struct Cut {
-    /// The end of its first event.
+struct CutPoint {
+    /// The end offset of the format description event.
     head: u64,
-    /// Where the first transaction begins that goes.
+    /// The offset of the first transaction to remove.
     at: u64,
-    /// How many go.
+    /// The number of transactions to remove.
     transactions: u64,
 }
 
-// === impl Surplus ===
-
-impl Surplus {
-    fn of(data_dir: &Path, meaning: impl FnMut(&Event<'_>) -> Meaning) -> Result<Option<Self>, Error> {
-        let Some(name) = newest(data_dir)? else { return Ok(None) };
-        let path = fs::named_in(data_dir, &name).map_err(Error::path("read", &data_dir.join(INDEX)))?;
+impl UnackedTail {
+    fn find(data_dir: &Path, classify: impl FnMut(&Event<'_>) -> Action) -> Result<Option<Self>, Error> {
+        let Some(name) = newest_binlog(data_dir)? else { return Ok(None) };
+        let path = fs::resolve_untrusted(data_dir, &name).map_err(Error::path("read", &data_dir.join(INDEX)))?;
         let file = match OpenOptions::new().read(true).write(true).custom_flags(no_follow()).open(&path) {
             Ok(file) => file,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(Error::path("open", &path)(error)),
         };
-        let cut = find(&file, meaning).map_err(Error::path("read", &path))?;
+        let cut = find_cut(&file, classify).map_err(Error::path("read", &path))?;
         Ok(cut.map(|cut| Self { name, file, cut }))
     }
 
-    /// Copies what goes, behind the first event, which says how to read it.
-    fn keep(&mut self, data_dir: &Path) -> Result<(), Error> {
-        let path = data_dir.join(KEPT);
+    /// Saves the transactions to remove, after the format description event that is needed to read them.
+    fn save(&mut self, data_dir: &Path) -> Result<(), Error> {
+        let path = data_dir.join(SAVED_TAIL);
         remove(&path)?;
-        let copied = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).and_then(|mut kept| {
+        let copied = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).and_then(|mut saved| {
             let owner = fs::metadata(data_dir)?;
-            fchown(&kept, Some(owner.uid()), Some(owner.gid()))?;
+            fchown(&saved, Some(owner.uid()), Some(owner.gid()))?;
             self.file.rewind()?;
-            io::copy(&mut (&self.file).take(self.cut.head), &mut kept)?;
+            io::copy(&mut (&self.file).take(self.cut.head), &mut saved)?;
             self.file.seek(SeekFrom::Start(self.cut.at))?;
-            io::copy(&mut self.file, &mut kept)?;
-            kept.sync_all()
+            io::copy(&mut self.file, &mut saved)?;
+            saved.sync_all()
         });
         copied.map_err(Error::path("write", &path))
     }
 
-    /// Returns how many transactions went.
-    fn cut_off(self, data_dir: &Path) -> Result<u64, Error> {
+    /// Returns the number of removed transactions.
+    fn truncate(self, data_dir: &Path) -> Result<u64, Error> {
         sync_dir(data_dir)?;
         let cut = self.file.set_len(self.cut.at).and_then(|()| self.file.sync_all());
         cut.map_err(Error::path("cut", &data_dir.join(&self.name)))?;
@@ -115,8 +114,8 @@ impl Surplus {
     }
 }
 
-/// The name of the newest log, as the index has it.
-fn newest(data_dir: &Path) -> Result<Option<String>, Error> {
+/// The name of the newest binlog, as listed in the index.
+fn newest_binlog(data_dir: &Path) -> Result<Option<String>, Error> {
     let index = read(&data_dir.join(INDEX))?.unwrap_or_default();
     Ok(index.lines().last().filter(|name| !name.is_empty()).map(str::to_owned))
 }
@@ -129,35 +128,35 @@ fn read(path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
-fn find(file: &File, mut meaning: impl FnMut(&Event<'_>) -> Meaning) -> io::Result<Option<Cut>> {
+fn find_cut(file: &File, mut classify: impl FnMut(&Event<'_>) -> Action) -> io::Result<Option<CutPoint>> {
     let size = file.metadata()?.len();
-    let mut reader = BufReader::with_capacity(BUFFER, file);
+    let mut reader = BufReader::with_capacity(BUFFER_SIZE, file);
     let mut magic = [0; MAGIC.len()];
     if size < MAGIC.len() as u64 {
         return Ok(None);
     }
     reader.read_exact(&mut magic)?;
-    let (mut at, mut cut) = (MAGIC.len() as u64, Cut::default());
+    let (mut at, mut cut) = (MAGIC.len() as u64, CutPoint::default());
     while magic == *MAGIC && size - at >= HEADER as u64 {
-        let (mut header, mut body) = ([0; HEADER], [0; BEGINNING]);
+        let (mut header, mut body) = ([0; HEADER], [0; BODY_PREFIX_LEN]);
         reader.read_exact(&mut header)?;
         let Header { kind, server, length, is_in_use } = Header::parse(&header);
         let is_first = at == MAGIC.len() as u64;
-        // One that was closed in order has nothing that is only prepared.
+        // A cleanly closed binlog has no transaction that is merely prepared.
         if is_first && (kind != FORMAT || !is_in_use) {
             return Ok(None);
         }
         if length < HEADER as u64 || length > size - at {
-            break; // A torn end: the server cuts it.
+            break; // A torn last event, which the server truncates itself.
         }
         let rest = length - HEADER as u64;
-        let body = &mut body[..usize::try_from(rest).unwrap_or(usize::MAX).min(BEGINNING)];
+        let body = &mut body[..usize::try_from(rest).unwrap_or(usize::MAX).min(BODY_PREFIX_LEN)];
         reader.read_exact(body)?;
-        match (meaning(&Event { kind, server, body }), cut.transactions) {
-            (Meaning::Goes, 0) => (cut.at, cut.transactions) = (at, 1),
-            (Meaning::Goes, _) => cut.transactions += 1,
-            (Meaning::Nothing, _) | (Meaning::Stays, 0) => {}
-            (Meaning::Stays | Meaning::Refuses, _) => return Ok(None),
+        match (classify(&Event { kind, server, body }), cut.transactions) {
+            (Action::Remove, 0) => (cut.at, cut.transactions) = (at, 1),
+            (Action::Remove, _) => cut.transactions += 1,
+            (Action::Neutral, _) | (Action::Keep, 0) => {}
+            (Action::Keep | Action::Abort, _) => return Ok(None),
         }
         reader.seek_relative(i64::try_from(rest - body.len() as u64).unwrap_or(i64::MAX))?;
         at += length;
@@ -169,10 +168,10 @@ fn find(file: &File, mut meaning: impl FnMut(&Event<'_>) -> Meaning) -> io::Resu
 }
 
 #[cfg(test)]
-mod made {
+mod fixtures {
     use super::*;
 
-    /// The name of the log, and where its first transaction begins.
+    /// The binlog's name, and the offset of its first transaction.
     pub(super) const NEWEST: (&str, u64) = ("./binlog.000002", 103);
 
     pub(super) fn event(kind: u8, server: u8, flags: u8, body: &[u8]) -> Vec<u8> {
@@ -180,20 +179,20 @@ mod made {
         [&[0, 0, 0, 0, kind, server, 0, 0, 0], &length[..], &[0, 0, 0, 0, flags, 0], body].concat()
     }
 
-    /// What `cut` returns for a directory with this log, and the bytes that are left of its transactions.
-    pub(super) fn after<T>(flags: u8, log: &[Vec<u8>], cut: impl FnOnce(&Path) -> T) -> (T, usize) {
+    /// Runs `cut` on a directory with this binlog. Returns its result and the remaining bytes of transactions.
+    pub(super) fn run_cut<T>(flags: u8, log: &[Vec<u8>], cut: impl FnOnce(&Path) -> T) -> (T, usize) {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
         fs::write(at(INDEX), format!("./binlog.000001\n{}\n", NEWEST.0)).unwrap();
         let head = [MAGIC.to_vec(), event(FORMAT, 1, flags, &[1; 80])].concat();
         let whole = [head.clone(), log.concat()].concat();
         fs::write(at(NEWEST.0), &whole).unwrap();
-        let told = cut(dir.path());
+        let result = cut(dir.path());
         let left = fs::read(at(NEWEST.0)).unwrap();
         assert_eq!(left, whole[..left.len()]);
         if left != whole {
-            assert_eq!(fs::read(at(KEPT)).unwrap(), [&head, &whole[left.len()..]].concat(), "what goes is kept");
+            assert_eq!(fs::read(at(SAVED_TAIL)).unwrap(), [&head, &whole[left.len()..]].concat(), "what goes is kept");
         }
-        (told, left.len() - head.len())
+        (result, left.len() - head.len())
     }
 }

@@ -7,7 +7,7 @@ use regent_sys::fs;
 use rustix::fs::{major, minor};
 
 /// The position of "write I/Os" in a block device's `stat` file.
-const WRITES: usize = 4;
+const WRITES_FIELD: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct BlockDevice {
@@ -22,6 +22,6 @@ impl BlockDevice {
 
     /// `None` for a file system without a block device of its own, such as NFS or ZFS.
     pub(crate) fn completed_writes(&self) -> Option<u64> {
-        fs::read_to_string(&self.stat).ok()?.split_ascii_whitespace().nth(WRITES)?.parse().ok()
+        fs::read_to_string(&self.stat).ok()?.split_ascii_whitespace().nth(WRITES_FIELD)?.parse().ok()
     }
 }

@@ -13,14 +13,12 @@ pub(crate) struct Clocks {
     pub(crate) raw_ns: u64,
 }
 
-/// `(CLOCK_BOOTTIME, CLOCK_MONOTONIC_RAW)` now, nanoseconds: what [`crate::protocol::Ask::Arm`] counts in.
+/// The current `(CLOCK_BOOTTIME, CLOCK_MONOTONIC_RAW)`, the time base of [`crate::protocol::Rpc::Arm`].
 #[must_use]
 pub fn now_ns() -> (u64, u64) {
     let now = Clocks::now();
     (now.boot_ns, now.raw_ns)
 }
-
-// === impl Clocks ===
 
 impl Clocks {
     pub(crate) fn now() -> Self {
@@ -39,7 +37,7 @@ impl Clocks {
         Self { boot_ns: self.boot_ns.saturating_add(ns), raw_ns: self.raw_ns.saturating_add(ns) }
     }
 
-    /// Time left until this deadline on the clock that is further; zero when it is over on either.
+    /// The time until this deadline on the clock that is further ahead. Zero if it has passed on either.
     pub(crate) fn left(self, now: Self) -> Duration {
         Duration::from_nanos(self.boot_ns.saturating_sub(now.boot_ns).min(self.raw_ns.saturating_sub(now.raw_ns)))
     }
@@ -54,7 +52,6 @@ fn to_ns(time: Timespec) -> u64 {
     u64::try_from(time.tv_sec).unwrap_or(0) * 1_000_000_000 + u64::try_from(time.tv_nsec).unwrap_or(0)
 }
 
-/// For timers.
 pub(crate) fn to_timespec(time: Duration) -> Timespec {
     Timespec::try_from(time).unwrap_or(Timespec { tv_sec: i64::MAX, tv_nsec: 0 })
 }
@@ -64,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_clock_that_is_further_decides() {
+    fn deadline_follows_the_clock_that_is_further_ahead() {
         let deadline = Clocks { boot_ns: 100, raw_ns: 200 };
         assert_eq!(deadline.left(Clocks { boot_ns: 90, raw_ns: 0 }), Duration::from_nanos(10));
         assert_eq!(deadline.left(Clocks { boot_ns: 0, raw_ns: 195 }), Duration::from_nanos(5));

@@ -3,7 +3,7 @@
 //! ```text
 //!   --root DIR    DIR/<parent of the data directory>   bound to the same path outside: paths mean the same on both sides
 //!                 DIR/<run directory>                  the same
-//!                 DIR/proc  DIR/dev  DIR/dev/shm       of this PID namespace, the machine's, its own
+//!                 DIR/proc  DIR/dev  DIR/dev/shm       this PID namespace's /proc, the host's /dev, a private tmpfs
 //! ```
 //!
 //! All mounts are private to a mount namespace and vanish with its last process.
@@ -17,14 +17,14 @@ use rustix::thread::UnshareFlags;
 use crate::error::Error;
 use crate::options::Options;
 
-/// Leaves namespaces. The caller is the only thread of its process.
+/// Calls `unshare(2)`. The caller must be the only thread of its process.
 #[allow(deprecated, reason = "the new name is an unsafe fn because of CLONE_FILES, which is never passed here")]
 pub(crate) fn unshare(flags: UnshareFlags) -> rustix::io::Result<()> {
     assert!(!flags.contains(UnshareFlags::FILES), "descriptors stay shared");
     rustix::thread::unshare(flags)
 }
 
-/// A PID namespace for the next child by a user namespace, in which our user is itself and nobody else exists.
+/// Creates a PID namespace for the next child, inside a user namespace that maps only the current user.
 pub(crate) fn unshare_as_user() -> Result<(), Error> {
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     unshare(UnshareFlags::NEWUSER | UnshareFlags::NEWPID).map_err(Error::system("create a user namespace"))?;
@@ -35,8 +35,8 @@ pub(crate) fn unshare_as_user() -> Result<(), Error> {
     Ok(())
 }
 
-/// The mounts of the server's world, in a mount namespace of their own.
-pub(crate) fn make_world(options: &Options, is_own_namespace: bool, refused: &mut Vec<String>) -> Result<(), Error> {
+/// Sets up the server's mounts in a private mount namespace.
+pub(crate) fn set_up_mounts(options: &Options, is_own_namespace: bool, refused: &mut Vec<String>) -> Result<(), Error> {
     let is_root = rustix::process::geteuid().is_root();
     if options.root.is_none() && !(is_own_namespace && is_root) {
         return Ok(());
@@ -57,29 +57,29 @@ pub(crate) fn make_world(options: &Options, is_own_namespace: bool, refused: &mu
         refused.push(format!("a /proc of the PID namespace: {error}"));
     }
     match &options.root {
-        Some(root) => fill_root(options, root),
+        Some(root) => mount_in_root(options, root),
         None => Ok(()),
     }
 }
 
-fn fill_root(options: &Options, root: &Path) -> Result<(), Error> {
+fn mount_in_root(options: &Options, root: &Path) -> Result<(), Error> {
     for dir in [options.parent(), &options.run_dir] {
-        let target = options.outside(dir);
+        let target = options.host_path(dir);
         fs::create_dir_all(&target).map_err(Error::path("create the mount point", &target))?;
         let (from, to) =
             (fs::pin(dir).map_err(Error::path("open", dir))?, fs::pin(&target).map_err(Error::path("open", &target))?);
         mount_bind_recursive(from.as_ref(), to.as_ref()).map_err(Error::path("bind to", &target))?;
     }
-    let at = |name: &str| -> Result<_, Error> {
+    let mount_point = |name: &str| -> Result<_, Error> {
         let target = root.join(name);
         fs::create_dir_all(&target).map_err(Error::path("create the mount point", &target))?;
         Ok(target)
     };
-    let proc = at("proc")?;
+    let proc = mount_point("proc")?;
     mount_proc(&proc).map_err(Error::path("mount", &proc))?;
-    let dev = at("dev")?;
+    let dev = mount_point("dev")?;
     mount_bind_recursive("/dev", &dev).map_err(Error::path("bind the devices to", &dev))?;
-    // Its own: what a killed server leaves in shared memory goes with the namespace.
+    // A private tmpfs, so that the shared memory of a killed server vanishes with the namespace.
     let shm = dev.join("shm");
     if shm.is_dir() {
         let flags = MountFlags::NOSUID | MountFlags::NODEV;

@@ -26,66 +26,70 @@ use regent_sys::fs;
 use crate::account::Account;
 use crate::error::Error;
 use crate::options::Options;
-use crate::outer::DYING;
+use crate::outer::EXIT_GRACE;
 use crate::proc_fs::{self, DirectoryId};
-use crate::protocol::Ask;
+use crate::protocol::Rpc;
 
-/// Strangers are told of so often.
-const TELL: Duration = Duration::from_secs(60);
+/// The minimum interval between log lines about rejected peers.
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Listens for the agent.
 #[derive(Debug)]
 pub(crate) struct ControlSocket {
     file: UnixListener,
-    sealed: Option<UnixListener>,
-    pass: Option<Pass>,
-    /// The agent's user, where no file's mode keeps others out.
-    guest: Option<u32>,
-    /// All processes that have a number here are the server's.
+    /// The abstract socket, which the server's user cannot replace.
+    protected: Option<UnixListener>,
+    token: Option<Token>,
+    /// The agent's user, if the socket file's mode does not exclude other users.
+    agent_uid: Option<u32>,
+    /// Whether every process visible in this PID namespace belongs to the server.
     own_namespace: bool,
-    told: Option<Instant>,
+    warned_at: Option<Instant>,
 }
 
-/// What the agent shows.
+/// The secret that the agent presents on the abstract socket.
 #[derive(Debug)]
-struct Pass {
+struct Token {
     file: PathBuf,
     text: String,
     mode: u32,
 }
 
-/// Whoever was let in: he may have to show a pass.
 #[derive(Debug)]
 pub(crate) struct AcceptedClient {
     pub(crate) stream: UnixStream,
-    pub(crate) shows_pass: bool,
+    pub(crate) needs_token: bool,
 }
 
-/// Where the pass for the sealed name lies; without one nobody is asked for it.
+/// The file with the token for the abstract socket. If there is no token, none is required.
 #[must_use]
-pub fn pass_file(socket: &Path) -> PathBuf {
+pub fn token_file(socket: &Path) -> PathBuf {
     socket.with_extension("pass")
 }
 
-/// The name of a socket that its directory's owner cannot replace, as `connect` takes it: it begins with a zero byte. There is nobody
-/// behind it where the supervisor is not the first process of a container. `None`: the directory does not exist.
+/// The abstract socket's name, with its leading NUL byte for `connect`. The directory's owner cannot replace it. The supervisor
+/// listens on it only as PID 1 of a container. `None`: the directory does not exist.
 #[must_use]
-pub fn sealed_name(socket: &Path) -> Option<PathBuf> {
-    let place = DirectoryId::of(socket.parent()?)?.text();
-    Some(OsString::from_vec(format!("\0regent-supervisor {place}").into_bytes()).into())
+pub fn abstract_name(socket: &Path) -> Option<PathBuf> {
+    let dir_id = DirectoryId::of(socket.parent()?)?.text();
+    Some(OsString::from_vec(format!("\0regent-supervisor {dir_id}").into_bytes()).into())
 }
 
-// === impl ControlSocket ===
-
 impl ControlSocket {
-    /// Opens it; `sealed` in a container whose first process we are. What was refused goes to `refused`.
-    pub(crate) fn open(options: &Options, sealed: bool, own_namespace: bool, refused: &mut Vec<String>) -> Result<Self, Error> {
+    /// Starts listening, also on the abstract socket if `protected` (as PID 1 of a container). Features that the OS denies are
+    /// appended to `refused`.
+    pub(crate) fn open(
+        options: &Options,
+        protected: bool,
+        own_namespace: bool,
+        refused: &mut Vec<String>,
+    ) -> Result<Self, Error> {
         let path = &options.socket;
         let file = listen(path)?;
         let agent = Account::of_agent(options)?;
-        let guest = agent.as_ref().filter(|_| !rustix::process::geteuid().is_root()).map(|agent| agent.uid);
+        let agent_uid = agent.as_ref().filter(|_| !rustix::process::geteuid().is_root()).map(|agent| agent.uid);
         match &agent {
-            Some(_) if guest.is_some() => {
+            Some(_) if agent_uid.is_some() => {
                 fs::set_permissions(path, fs::Permissions::from_mode(0o660))
                     .map_err(Error::path("grant the agent's group access to", path))?;
             }
@@ -94,7 +98,7 @@ impl ControlSocket {
             }
             None => {}
         }
-        let sealed = match sealed.then(|| seal(path)) {
+        let protected = match protected.then(|| bind_abstract(path)) {
             Some(Ok(listener)) => Some(listener),
             Some(Err(error)) => {
                 refused.push(format!("a protected name for the agent's socket: {error}"));
@@ -102,103 +106,102 @@ impl ControlSocket {
             }
             None => None,
         };
-        let readers = if guest.is_some() { 0o640 } else { 0o600 };
-        let pass = sealed.is_some().then(|| Pass::draw(path, readers)).and_then(|drawn| match drawn {
-            Ok(pass) => Some(pass),
+        let readers = if agent_uid.is_some() { 0o640 } else { 0o600 };
+        let token = protected.is_some().then(|| Token::generate(path, readers)).and_then(|result| match result {
+            Ok(token) => Some(token),
             Err(error) => {
                 refused.push(format!("a token for the agent: {error}"));
                 None
             }
         });
-        Ok(Self { file, sealed, pass, guest, own_namespace, told: None })
+        Ok(Self { file, protected, token, agent_uid, own_namespace, warned_at: None })
     }
 
-    /// For `poll`.
-    pub(crate) fn sources(&self) -> [BorrowedFd<'_>; 2] {
-        [self.file.as_fd(), self.sealed.as_ref().unwrap_or(&self.file).as_fd()]
+    pub(crate) fn poll_fds(&self) -> [BorrowedFd<'_>; 2] {
+        [self.file.as_fd(), self.protected.as_ref().unwrap_or(&self.file).as_fd()]
     }
 
-    /// Whoever stands before it, if he may come in. Words: he may not, and it has not been said lately.
+    /// Accepts a pending connection. `Err` is the rate-limited log line about a rejected peer.
     pub(crate) fn accept(&mut self) -> Option<Result<AcceptedClient, String>> {
-        let sealed = self.sealed.as_ref().and_then(|listener| listener.accept().ok()).map(|(stream, _)| (stream, true));
-        let (stream, sealed) = sealed.or_else(|| Some((self.file.accept().ok()?.0, false)))?;
-        let Some(objection) = self.objection(&stream, sealed) else {
-            return Some(Ok(AcceptedClient { stream, shows_pass: sealed && self.pass.is_some() }));
+        let protected = self.protected.as_ref().and_then(|listener| listener.accept().ok()).map(|(stream, _)| (stream, true));
+        let (stream, protected) = protected.or_else(|| Some((self.file.accept().ok()?.0, false)))?;
+        let Some(reason) = self.reject_reason(&stream, protected) else {
+            return Some(Ok(AcceptedClient { stream, needs_token: protected && self.token.is_some() }));
         };
-        self.tell(&objection).map(Err)
+        self.warning(&reason).map(Err)
     }
 
-    /// What to say of a stranger; `None`: it was said lately.
-    pub(crate) fn tell(&mut self, objection: &str) -> Option<String> {
-        if self.told.is_some_and(|told| told.elapsed() < TELL) {
+    /// The log line about a rejected peer. `None` if one was logged recently.
+    pub(crate) fn warning(&mut self, reason: &str) -> Option<String> {
+        if self.warned_at.is_some_and(|warned_at| warned_at.elapsed() < WARN_INTERVAL) {
             return None;
         }
-        self.told = Some(Instant::now());
-        Some(format!("only the agent may connect: {objection}"))
+        self.warned_at = Some(Instant::now());
+        Some(format!("only the agent may connect: {reason}"))
     }
 
-    /// Whether somebody's first words are the agent's. If not, the server's processes may have changed the file: it is written anew.
-    pub(crate) fn knows(&self, words: &Ask) -> bool {
-        let Some(pass) = &self.pass else { return true };
-        let knows = matches!(words, Ask::Hello { pass: shown, .. } if *shown == pass.text);
-        if !knows {
-            let _at_the_next_attempt = pass.write();
+    /// Whether the first request has the agent's token. If not, the token file is rewritten, because the server's processes may
+    /// have changed it.
+    pub(crate) fn authenticate(&self, request: &Rpc) -> bool {
+        let Some(token) = &self.token else { return true };
+        let valid = matches!(request, Rpc::Hello { pass: presented, .. } if *presented == token.text);
+        if !valid {
+            let _best_effort = token.write();
         }
-        knows
+        valid
     }
 
-    /// The file's mode has seen to the user; of the other name only the kernel knows who it was.
-    fn objection(&self, stream: &UnixStream, sealed: bool) -> Option<String> {
+    /// Why the peer must be rejected. The socket file's mode restricts the user, but the abstract socket has only peer credentials.
+    fn reject_reason(&self, stream: &UnixStream, protected: bool) -> Option<String> {
         let peer = match getsockopt(stream, PeerCredentials) {
             Ok(peer) => peer,
             Err(error) => return Some(format!("cannot identify the peer: {error}")),
         };
-        let wanted = self.guest.unwrap_or_else(|| rustix::process::geteuid().as_raw());
-        let by_file = !sealed && (self.guest.is_none() || peer.uid() == 0);
+        let wanted = self.agent_uid.unwrap_or_else(|| rustix::process::geteuid().as_raw());
+        let by_file = !protected && (self.agent_uid.is_none() || peer.uid() == 0);
         if peer.uid() != wanted && !by_file {
             return Some(format!("rejected a process of user {}", peer.uid()));
         }
-        // Whoever lives in another namespace has no number here.
-        let ours = peer.pid() > 0 && (self.own_namespace || proc_fs::is_below(peer.pid(), std::process::id()));
-        ours.then(|| format!("rejected process {}, which the server started", peer.pid()))
+        // A process in another PID namespace has no pid here.
+        let is_descendant = peer.pid() > 0 && (self.own_namespace || proc_fs::is_descendant(peer.pid(), std::process::id()));
+        is_descendant.then(|| format!("rejected process {}, which the server started", peer.pid()))
     }
 }
 
-// === impl Pass ===
-
-impl Pass {
-    fn draw(socket: &Path, mode: u32) -> Result<Self, Error> {
+impl Token {
+    fn generate(socket: &Path, mode: u32) -> Result<Self, Error> {
         let (source, mut bytes) = (Path::new("/dev/urandom"), [0; 16]);
         fs::open(source).and_then(|mut file| file.read_exact(&mut bytes)).map_err(Error::path("draw from", source))?;
-        let pass = Self { file: pass_file(socket), text: hex::encode(bytes), mode };
-        pass.write()?;
-        Ok(pass)
+        let token = Self { file: token_file(socket), text: hex::encode(bytes), mode };
+        token.write()?;
+        Ok(token)
     }
 
     fn write(&self) -> Result<(), Error> {
-        let part = self.file.with_extension("part");
-        let _left = fs::remove_file(&part);
-        let file = fs::OpenOptions::new().write(true).create_new(true).mode(self.mode).open(&part);
-        let written = file.and_then(|mut file| file.write_all(self.text.as_bytes())).and_then(|()| fs::rename(&part, &self.file));
+        let temporary = self.file.with_extension("part");
+        let _may_be_absent = fs::remove_file(&temporary);
+        let file = fs::OpenOptions::new().write(true).create_new(true).mode(self.mode).open(&temporary);
+        let written =
+            file.and_then(|mut file| file.write_all(self.text.as_bytes())).and_then(|()| fs::rename(&temporary, &self.file));
         written.map_err(Error::path("write", &self.file))
     }
 }
 
-/// Where the server's user could put a socket of his own in the place of the supervisor's.
-pub(crate) fn weak_spot(socket: &Path, server: &Account) -> Option<PathBuf> {
-    let is_weak = |dir: &&Path| {
+/// An ancestor directory through which the server's user could replace the supervisor's socket.
+pub(crate) fn insecure_dir(socket: &Path, server: &Account) -> Option<PathBuf> {
+    let is_insecure = |dir: &&Path| {
         fs::metadata(dir).is_ok_and(|meta| {
             let group = meta.gid() == server.gid || server.groups.contains(&meta.gid());
             let writable = meta.mode() & 0o002 != 0 || (group && meta.mode() & 0o020 != 0);
-            // In a sticky directory everybody keeps what is his.
+            // In a sticky directory, users cannot replace each other's files.
             meta.uid() == server.uid || (writable && meta.mode() & 0o1000 == 0)
         })
     };
-    socket.ancestors().skip(1).find(is_weak).map(Path::to_path_buf)
+    socket.ancestors().skip(1).find(is_insecure).map(Path::to_path_buf)
 }
 
-fn seal(path: &Path) -> Result<UnixListener, Error> {
-    let name = sealed_name(path).ok_or_else(|| Error::Refused(format!("{} has no directory", path.display())))?;
+fn bind_abstract(path: &Path) -> Result<UnixListener, Error> {
+    let name = abstract_name(path).ok_or_else(|| Error::Refused(format!("{} has no directory", path.display())))?;
     let name = name.as_os_str().as_bytes().get(1..).unwrap_or_default();
     let address = SocketAddr::from_abstract_name(name).map_err(Error::system("name the socket"))?;
     let listener = UnixListener::bind_addr(&address).map_err(Error::system("bind"))?;
@@ -206,7 +209,7 @@ fn seal(path: &Path) -> Result<UnixListener, Error> {
     Ok(listener)
 }
 
-/// A socket file that nobody listens on is replaced; a live one is refused.
+/// Replaces a stale socket file, and fails on a live one.
 fn listen(path: &Path) -> Result<UnixListener, Error> {
     if let Some(dir) = path.parent() {
         fs::create_dir_all(dir).map_err(Error::path("make", dir))?;
@@ -228,9 +231,9 @@ fn listen(path: &Path) -> Result<UnixListener, Error> {
     Ok(listener)
 }
 
-/// Whether somebody listens, and does not stop to: a predecessor that was just killed may take a moment to go.
+/// Whether a process keeps listening. A supervisor that was just killed may take a moment to exit.
 fn is_live(path: &Path) -> bool {
-    let until = Instant::now() + DYING;
+    let until = Instant::now() + EXIT_GRACE;
     while fs::pin(path).and_then(UnixStream::connect).is_ok() {
         if Instant::now() >= until {
             return true;
@@ -253,7 +256,7 @@ mod tests {
         fs::create_dir(&run).unwrap();
         let with = |mode: u32, account: &Account| {
             fs::set_permissions(&run, fs::Permissions::from_mode(mode)).unwrap();
-            weak_spot(&socket, account)
+            insecure_dir(&socket, account)
         };
         let (other, member) = (server(own + 77, gid + 77), server(own + 77, gid));
         assert_eq!(with(0o755, &other), None);

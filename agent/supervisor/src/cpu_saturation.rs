@@ -10,33 +10,33 @@ use rustix::process::Pid;
 
 use crate::proc_fs;
 
-/// So many threads for each processor are a crowd.
-const EACH: usize = 4;
-/// Fewer are none, however few the processors: a server that hangs may have some that spin.
-const LEAST: usize = 8;
-/// No more are looked at.
-const LOOKED_AT: usize = 10_000;
+/// Runnable threads per CPU that count as saturation.
+const RUNNABLE_PER_CPU: usize = 4;
+/// The lowest threshold on any number of CPUs, because a hung server may have a few spinning threads.
+const MIN_RUNNABLE: usize = 8;
+/// The maximum number of tasks to inspect.
+const MAX_TASKS: usize = 10_000;
 
-/// At this instant. Processors are those that affinity and quota give.
-pub(crate) fn is_there(server: Pid) -> bool {
-    if !proc_fs::is_ours() {
+/// Samples the current instant. The CPU count respects affinity and quota.
+pub(crate) fn is_saturated(server: Pid) -> bool {
+    if !proc_fs::is_own_namespace() {
         return false;
     }
-    let crowd = (EACH * std::thread::available_parallelism().map_or(1, usize::from)).max(LEAST);
-    let states = tasks(server).filter_map(|one| fs::read_to_string(one.join("stat")).ok());
-    // The name may hold blanks and brackets.
-    let could_run = |stat: &String| stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('R'));
-    states.filter(could_run).take(crowd).count() == crowd
+    let threshold = (RUNNABLE_PER_CPU * std::thread::available_parallelism().map_or(1, usize::from)).max(MIN_RUNNABLE);
+    let states = tasks(server).filter_map(|task| fs::read_to_string(task.join("stat")).ok());
+    // The command name may contain spaces and parentheses.
+    let is_runnable = |stat: &String| stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('R'));
+    states.filter(is_runnable).take(threshold).count() == threshold
 }
 
 /// The server's context switches so far, if none of its tasks runs or waits for a processor or a disk. The same number twice means that
 /// the server did nothing in between.
 pub(crate) fn idle_mark(server: Pid) -> Option<u64> {
-    if !proc_fs::is_ours() {
+    if !proc_fs::is_own_namespace() {
         return None;
     }
     let (state, switches) = activity(proc_fs::path(server, "status"))?;
-    // The children of a stopped postmaster run on, but nobody can log in.
+    // The children of a stopped postmaster keep running, but no client can log in.
     if matches!(state, 'T' | 't') {
         return Some(switches);
     }
@@ -58,5 +58,5 @@ fn tasks(server: Pid) -> impl Iterator<Item = PathBuf> {
     let children = children.unwrap_or_default();
     let children: Vec<_> = children.split_ascii_whitespace().rev().map(|child| PathBuf::from(format!("/proc/{child}"))).collect();
     let threads = fs::read_dir(proc_fs::path(server, "task")).into_iter().flatten().flatten().map(|thread| thread.path());
-    children.into_iter().chain(threads).take(LOOKED_AT)
+    children.into_iter().chain(threads).take(MAX_TASKS)
 }

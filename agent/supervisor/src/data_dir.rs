@@ -1,12 +1,12 @@
-//! The data directory and its copies: made beside it, swapped in when complete.
+//! The data directory and its copies, which are created beside it and swapped in when complete.
 
 mod access;
 mod disk_usage;
+#[cfg(test)]
+pub(crate) mod fixtures;
 mod owner;
 mod swap;
 mod unfinished;
-#[cfg(test)]
-pub(crate) mod world;
 
 use std::io;
 use std::path::Path;
@@ -17,52 +17,51 @@ use crate::account::Account;
 use crate::error::Error;
 use crate::files::sync_dir;
 use crate::options::Options;
-use crate::protocol::Done;
+use crate::protocol::RpcReply;
 
-pub(crate) use access::{share_run_dir, shut_out_group};
+pub(crate) use access::{restrict_mode, share_run_dir};
 pub use disk_usage::used_bytes;
 pub(crate) use disk_usage::{inspect, probe_file};
 pub(crate) use owner::{check_owner, claim};
-pub(crate) use swap::{expect_spaces, place, prepare_new, remove_new, remove_old, swap_in};
-pub(crate) use unfinished::{begin_data, doubt_data, end_data};
+pub(crate) use swap::{place_external, prepare_new, prepare_tablespaces, remove_new, remove_old, swap_in};
+pub(crate) use unfinished::{begin_init, mark_finished, mark_unfinished};
 
-/// `<data>.new`: a copy in the making, or complete.
+/// `<data>.new`: a copy, in progress or complete.
 const NEW: &str = ".new";
-/// `<data>.old`: what a swap put aside.
+/// `<data>.old`: the previous data after a swap.
 const OLD: &str = ".old";
-/// `<data>.scratch`: a server that only copies.
+/// `<data>.scratch`: the data of a temporary server that only performs a clone.
 const SCRATCH: &str = ".scratch";
-/// `<data>.tmp`: what the server spills.
+/// `<data>.tmp`: the server's temporary files.
 const TMP: &str = ".tmp";
-/// `<data>.swap`: a swap has begun.
+/// `<data>.swap`: marks a swap in progress.
 const SWAP: &str = ".swap";
-/// `<data>.unfinished`: the first database is in the making, or a tool changes the data in place.
+/// `<data>.unfinished`: marks data that are being initialized, or that a tool is changing in place.
 pub(crate) const UNFINISHED: &str = ".unfinished";
 
-/// Makes the data directory's parent and the run directory where they are missing.
-pub(crate) fn make_homes(options: &Options, account: Option<&Account>) -> Result<(), Error> {
+/// Creates the data directory's parent and the run directory if they are missing.
+pub(crate) fn create_dirs(options: &Options, account: Option<&Account>) -> Result<(), Error> {
     for dir in [options.parent(), &options.run_dir] {
         if !exists(dir)? {
             fs::create_dir_all(dir).map_err(Error::path("make", dir))?;
-            give(dir, account)?;
+            set_owner(dir, account)?;
         }
     }
     Ok(())
 }
 
-/// An empty `<data>.tmp`, for the server's user: on the volume of the data, where there is room.
-pub(crate) fn empty_tmp(options: &Options, account: Option<&Account>) -> Result<(), Error> {
-    let tmp = options.beside(TMP);
+/// Recreates an empty `<data>.tmp` for the server's user. It is on the data volume, which has the space.
+pub(crate) fn reset_tmp(options: &Options, account: Option<&Account>) -> Result<(), Error> {
+    let tmp = options.sibling(TMP);
     remove_tree(&tmp)?;
     fs::create_dir_with_mode(&tmp, 0o700).map_err(Error::path("make", &tmp))?;
-    give(&tmp, account)
+    set_owner(&tmp, account)
 }
 
-/// No `<data>.scratch`.
-pub(crate) fn remove_scratch(options: &Options) -> Result<Done, Error> {
-    remove_tree(&options.beside(SCRATCH))?;
+pub(crate) fn remove_scratch(options: &Options) -> Result<RpcReply, Error> {
+    remove_tree(&options.sibling(SCRATCH))?;
     sync_dir(options.parent())?;
-    Ok(Done::Ok)
+    Ok(RpcReply::Ok)
 }
 
 fn is_empty(dir: &Path) -> Result<bool, Error> {
@@ -73,7 +72,7 @@ fn is_empty(dir: &Path) -> Result<bool, Error> {
     }
 }
 
-fn give(path: &Path, account: Option<&Account>) -> Result<(), Error> {
+fn set_owner(path: &Path, account: Option<&Account>) -> Result<(), Error> {
     let Some(account) = account else { return Ok(()) };
     fs::lchown(path, Some(account.uid), Some(account.gid)).map_err(Error::path("change the owner of", path))
 }

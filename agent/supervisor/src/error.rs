@@ -7,7 +7,7 @@ use rustix::io::Errno;
 
 use crate::protocol::{Refusal, RefusalKind};
 
-/// A failure, in words that an operator can act on.
+/// A failure, with a message that an operator can act on.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// An option is wrong.
@@ -16,33 +16,28 @@ pub enum Error {
     /// A system call on a path failed.
     #[error("{doing} {}: {source}", path.display())]
     Path {
-        /// What was tried: a bare verb.
+        /// The attempted operation, as a bare verb.
         doing: &'static str,
-        /// On what.
         path: PathBuf,
-        /// The system's answer.
         source: io::Error,
     },
     /// A system call failed.
     #[error("{doing}: {source}")]
     System {
-        /// What was tried.
+        /// The attempted operation.
         doing: &'static str,
-        /// The system's answer.
         source: io::Error,
     },
-    /// It is not allowed now; nothing has changed.
+    /// The request is not allowed now. Nothing was changed.
     #[error("{0}")]
     Refused(String),
-    /// The data are another cluster's or another engine's; nothing has changed.
+    /// The data belong to another cluster or engine. Nothing was changed.
     #[error("{0}")]
     Foreign(String),
-    /// A program is missing; nothing has changed.
+    /// A binary is missing. Nothing was changed.
     #[error("{0}")]
     Missing(String),
 }
-
-// === impl Error ===
 
 impl Error {
     /// For `map_err` on calls about a path.
@@ -50,7 +45,7 @@ impl Error {
         move |source| Self::Path { doing, path: path.to_path_buf(), source: source.into() }
     }
 
-    /// What the agent is told.
+    /// Converts the error into a reply for the agent.
     pub(crate) fn refusal(&self) -> Refusal {
         let kind = match self {
             Self::Foreign(_) => RefusalKind::Foreign,
@@ -80,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_volume_says_is_told_apart_from_other_failures() {
+    fn full_and_failed_disks_are_distinguished_from_other_errors() {
         let failed = |errno: Errno| Error::path::<io::Error>("write", Path::new("/data"))(errno.into()).refusal().kind;
         assert_eq!([Errno::NOSPC, Errno::DQUOT].map(failed), [RefusalKind::DiskFull; 2]);
         assert_eq!([Errno::IO, Errno::ROFS].map(failed), [RefusalKind::DiskFailed; 2]);

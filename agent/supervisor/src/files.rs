@@ -1,7 +1,7 @@
-//! Small files, written durably for the server's user, and secrets that go again.
+//! Durable writes of small files for the server's user, and temporary secrets.
 //!
-//! The directories belong to the server's user, we may be root: no symbolic link is followed for the last part of a path, and
-//! what we write appears under its name only when it is complete.
+//! The server's user owns the directories, and the supervisor may be root. So a symbolic link is never followed in the last path
+//! component, and a file appears under its name only when it is complete.
 
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -12,47 +12,47 @@ use regent_sys::fs::{self, OpenOptions};
 use crate::account::Account;
 use crate::error::Error;
 use crate::options::{Options, is_plain_relative};
-use crate::protocol::{Done, FileContent, Mend, Start};
+use crate::protocol::{FileContent, RpcReply, Start, StartRepair};
 
-/// What a Start needs before the server may run: stale files gone, small files in place.
-pub(crate) fn prepare_start(options: &Options, account: Option<&Account>, start: &Start) -> Result<Done, Error> {
+/// Prepares a server start: removes stale files, writes the requested ones and runs the repairs.
+pub(crate) fn prepare_start(options: &Options, account: Option<&Account>, start: &Start) -> Result<RpcReply, Error> {
     crate::data_dir::check_owner(options, start)?;
     for path in &start.remove {
         let path = if options.in_run_dir(path) { path.clone() } else { in_data_dir(options, path)? };
         remove(&path)?;
     }
     write_all(options, account, &start.files)?;
-    let decided = give_up_surplus(options, start);
+    let may_start = truncate_binlog(options, start);
     if start.cut_relay_log {
-        let parts = usize::try_from(crate::torn_relay::cut(&options.data_dir)?).unwrap_or(usize::MAX);
-        return Ok(Done::Mended { parts });
+        let parts = usize::try_from(crate::torn_relay::truncate(&options.data_dir)?).unwrap_or(usize::MAX);
+        return Ok(RpcReply::Mended { parts });
     }
     match start.mend {
-        Some(Mend::Wal) => {
-            crate::data_dir::shut_out_group(options)?;
-            crate::timelines::forget_unused(&wal_dir(options))?;
-            mend_wal(options)
+        Some(StartRepair::Wal) => {
+            crate::data_dir::restrict_mode(options)?;
+            crate::timelines::remove_unused(&wal_dir(options))?;
+            repair_wal(options)
         }
-        Some(Mend::RelayLogs) => {
-            crate::data_dir::empty_tmp(options, account)?;
-            if !decided {
-                return Ok(Done::Undecided);
+        Some(StartRepair::RelayLogs) => {
+            crate::data_dir::reset_tmp(options, account)?;
+            if !may_start {
+                return Ok(RpcReply::Undecided);
             }
-            if let Err(error) = crate::binlog::note_start(&options.data_dir) {
-                // A full disk must not keep the server from telling what it holds.
+            if let Err(error) = crate::binlog::record_start(&options.data_dir) {
+                // A full disk must not prevent the server from starting and reporting its position.
                 eprintln!("regent-supervisor: cannot record this start: {error}");
             }
-            crate::relay::mend(&options.data_dir).map(|parts| Done::Mended { parts })
+            crate::relay::repair(&options.data_dir).map(|parts| RpcReply::Mended { parts })
         }
-        None => Ok(Done::Ok),
+        None => Ok(RpcReply::Ok),
     }
 }
 
 /// See [`crate::binlog`]. Returns whether the server may start.
-fn give_up_surplus(options: &Options, start: &Start) -> bool {
+fn truncate_binlog(options: &Options, start: &Start) -> bool {
     let cut = match (&start.successor, &start.replaced) {
-        (Some(held), _) => crate::binlog::cut(&options.data_dir, held).map(Some),
-        (_, Some(replaced)) => crate::binlog::cut_prepared(&options.data_dir, replaced),
+        (Some(gtids), _) => crate::binlog::truncate(&options.data_dir, gtids).map(Some),
+        (_, Some(replaced)) => crate::binlog::truncate_prepared(&options.data_dir, replaced),
         _ => return true,
     };
     match cut {
@@ -61,40 +61,39 @@ fn give_up_surplus(options: &Options, start: &Start) -> bool {
         Ok(Some(cut)) => {
             eprintln!("regent-supervisor: removed {cut} unacknowledged transactions from the binlog: see unacknowledged.binlog");
         }
-        // It starts all the same, and is copied anew if it holds too much.
+        // The server starts anyway, and is recloned if it is ahead of its successor.
         Err(error) => eprintln!("regent-supervisor: the binlog was not truncated: {error}"),
     }
     true
 }
 
-/// Small files of the data directory.
-pub(crate) fn write_all(options: &Options, account: Option<&Account>, all: &[FileContent]) -> Result<(), Error> {
-    for file in all {
+/// Writes small files into the data directory.
+pub(crate) fn write_all(options: &Options, account: Option<&Account>, files: &[FileContent]) -> Result<(), Error> {
+    for file in files {
         write_durably(&in_data_dir(options, &file.path)?, &file.text, account)?;
     }
     Ok(())
 }
 
-/// The system's time zones.
-const ZONES: &str = "/usr/share/zoneinfo";
-/// By these variables the images know who wants no tables of time zones.
-const NO_ZONES: [&str; 2] = ["MYSQL_INITDB_SKIP_TZINFO", "MARIADB_INITDB_SKIP_TZINFO"];
+const ZONEINFO_DIR: &str = "/usr/share/zoneinfo";
+/// The variables that tell the database images not to load the time zone tables.
+const SKIP_TZINFO_VARS: [&str; 2] = ["MYSQL_INITDB_SKIP_TZINFO", "MARIADB_INITDB_SKIP_TZINFO"];
 
-/// What `init_scripts.sh` would run: the scripts in this folder, by their names, and the tables of time zones.
-pub(crate) fn find_scripts(options: &Options, folder: Option<&Path>) -> Result<Done, Error> {
-    let unwanted = NO_ZONES.iter().any(|name| std::env::var_os(name).is_some_and(|value| !value.is_empty()));
+/// Finds the work for `init_scripts.sh`: the scripts in `dir`, recognized by name, and the time zone data.
+pub(crate) fn find_scripts(options: &Options, dir: Option<&Path>) -> Result<RpcReply, Error> {
+    let unwanted = SKIP_TZINFO_VARS.iter().any(|name| std::env::var_os(name).is_some_and(|value| !value.is_empty()));
     let wanted = !unwanted && crate::tools::can_load_zones(options);
-    let zones = Some(PathBuf::from(ZONES)).filter(|zones| wanted && options.outside(zones).is_dir());
-    let scripts = folder.map_or(Ok(0), |folder| count_scripts(&options.outside(folder)))?;
-    Ok(Done::Found { scripts, zones })
+    let zones = Some(PathBuf::from(ZONEINFO_DIR)).filter(|zones| wanted && options.host_path(zones).is_dir());
+    let scripts = dir.map_or(Ok(0), |dir| count_scripts(&options.host_path(dir)))?;
+    Ok(RpcReply::Found { scripts, zones })
 }
 
-/// None when there is no such folder.
-fn count_scripts(folder: &Path) -> Result<usize, Error> {
-    let entries = match fs::read_dir(folder) {
+/// Returns 0 if the directory does not exist.
+fn count_scripts(dir: &Path) -> Result<usize, Error> {
+    let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
-        Err(error) => return Err(Error::path("read", folder)(error)),
+        Err(error) => return Err(Error::path("read", dir)(error)),
     };
     let is_script =
         |name: &str| [".sh", ".sql", ".sql.bz2", ".sql.gz", ".sql.xz", ".sql.zst"].iter().any(|end| name.ends_with(end));
@@ -102,23 +101,23 @@ fn count_scripts(folder: &Path) -> Result<usize, Error> {
 }
 
 /// See [`crate::wal`].
-pub(crate) fn mend_wal(options: &Options) -> Result<Done, Error> {
-    let parts = crate::wal::mend(&wal_dir(options))?;
-    Ok(Done::Mended { parts })
+pub(crate) fn repair_wal(options: &Options) -> Result<RpcReply, Error> {
+    let parts = crate::wal::repair(&wal_dir(options))?;
+    Ok(RpcReply::Mended { parts })
 }
 
 /// See [`crate::timelines`].
-pub(crate) fn pass_timelines(options: &Options, next: u32, archive: bool, withdraw: &[String]) -> Result<Done, Error> {
-    crate::timelines::withdraw(&wal_dir(options), withdraw)?;
-    let parts = crate::timelines::pass(&wal_dir(options), next, archive)?;
-    Ok(Done::Mended { parts })
+pub(crate) fn skip_timelines(options: &Options, next: u32, archive: bool, withdraw: &[String]) -> Result<RpcReply, Error> {
+    crate::timelines::skip_archiving(&wal_dir(options), withdraw)?;
+    let parts = crate::timelines::skip_to(&wal_dir(options), next, archive)?;
+    Ok(RpcReply::Mended { parts })
 }
 
 fn wal_dir(options: &Options) -> PathBuf {
     options.data_dir.join("pg_wal")
 }
 
-/// Writes the secrets of a job; before that, their names, so that they go even when this process is killed meanwhile.
+/// Writes a job's secrets. Their paths are recorded first, so that they get removed even if this process is killed.
 pub(crate) fn write_secrets(options: &Options, account: Option<&Account>, secrets: &[FileContent]) -> Result<(), Error> {
     if secrets.is_empty() {
         return Ok(());
@@ -136,7 +135,7 @@ pub(crate) fn write_secrets(options: &Options, account: Option<&Account>, secret
     Ok(())
 }
 
-/// Removes the secrets of the last job, also those that a dead predecessor left.
+/// Removes the secrets of the last job, including those left by a previous supervisor.
 pub(crate) fn remove_secrets(options: &Options) -> Result<(), Error> {
     let list = secrets_list(options);
     let text = match fs::read_to_string(&list) {
@@ -151,7 +150,7 @@ pub(crate) fn remove_secrets(options: &Options) -> Result<(), Error> {
     remove(&list)
 }
 
-/// Removes a file; it is no error that there is none.
+/// Removes a file if it exists.
 pub(crate) fn remove(path: &Path) -> Result<(), Error> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::path("remove", path)(error)),
@@ -159,30 +158,30 @@ pub(crate) fn remove(path: &Path) -> Result<(), Error> {
     }
 }
 
-/// Makes a change of names in a directory durable.
+/// Makes changes to a directory's entries durable.
 pub(crate) fn sync_dir(path: &Path) -> Result<(), Error> {
     fs::open(path).and_then(|dir| dir.sync_all()).map_err(Error::path("sync", path))
 }
 
-/// Everything that was written on the volume of `path` is on its disk: tools that copy databases leave their files to the kernel.
+/// Syncs the whole volume of `path`, because the tools that copy databases do not sync their files.
 pub(crate) fn sync_volume(path: &Path) -> Result<(), Error> {
     let dir = fs::open(path).map_err(Error::path("open", path))?;
     rustix::fs::syncfs(&dir).map_err(Error::path("sync the volume of", path))
 }
 
-/// Replaces a file as a whole, mode 0600.
+/// Atomically replaces a file, with mode 0600.
 pub(crate) fn write_durably(path: &Path, text: &str, account: Option<&Account>) -> Result<(), Error> {
-    let mut part = path.as_os_str().to_owned();
-    part.push(".regent-part");
-    let part = PathBuf::from(part);
-    remove(&part)?;
-    write_new(&part, text, account)?;
-    fs::rename(&part, path).map_err(Error::path("rename to", path))?;
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(".regent-part");
+    let temporary = PathBuf::from(temporary);
+    remove(&temporary)?;
+    write_new(&temporary, text, account)?;
+    fs::rename(&temporary, path).map_err(Error::path("rename to", path))?;
     sync_dir(path.parent().unwrap_or_else(|| Path::new("/")))
 }
 
 fn write_new(path: &Path, text: &str, account: Option<&Account>) -> Result<(), Error> {
-    // `create_new` also refuses a symbolic link that points nowhere.
+    // `create_new` also refuses a dangling symbolic link.
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(Error::path("create", path))?;
     if let Some(account) = account {
         rustix::fs::fchown(&file, Some(account.uid()), Some(account.gid())).map_err(Error::path("change the owner of", path))?;

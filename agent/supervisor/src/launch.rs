@@ -1,6 +1,6 @@
 //! `regent launch SPEC`: drops privileges, ties the process to the supervisor's lifetime, and executes the server or tool.
 //!
-//! A process of its own instead of code between fork and exec: that code would be `unsafe`.
+//! This is a separate process because code between fork and exec would be `unsafe`.
 
 use std::ffi::OsString;
 use std::os::unix::fs::OpenOptionsExt;
@@ -18,18 +18,18 @@ use crate::error::Error;
 /// The sub-command.
 pub(crate) const COMMAND: &str = "launch";
 
-/// The exit code when the program could not be started, as of a shell.
+/// The exit code if the binary could not be started, as in a shell.
 const NOT_STARTED: u8 = 127;
 
 /// Hides a variable from this process, which is still root: `LD_PRELOAD` would run the agent's code.
-const DEFERRED: &str = "REGENT_DEFERRED_";
+const DEFERRED_PREFIX: &str = "REGENT_DEFERRED_";
 
-/// What to become.
+/// The process to execute.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Spec {
     pub(crate) root: Option<PathBuf>,
     pub(crate) account: Option<Account>,
-    /// The supervisor's process id: if it is not our parent any more, it is dead.
+    /// The supervisor's pid. If it is no longer the parent, it has died.
     pub(crate) parent: u32,
     /// What the supervisor's `oom_score_adj` was before it protected itself.
     pub(crate) oom_score_adj: Option<i32>,
@@ -40,13 +40,13 @@ pub(crate) struct Spec {
     pub(crate) stdout: Option<PathBuf>,
     pub(crate) program: PathBuf,
     pub(crate) args: Vec<String>,
-    /// See [`crate::protocol::Start::owned`]; `cwd` is the data directory then.
+    /// The parameters that Regent manages, see [`crate::protocol::Start::owned`]. If set, `cwd` is the data directory.
     pub(crate) owned: Vec<String>,
 }
 
-/// The name under which `regent launch` takes a variable for its program. It needs Regent's own variables itself.
-pub(crate) fn variable(name: &str) -> String {
-    if name.starts_with("REGENT_") { name.to_owned() } else { format!("{DEFERRED}{name}") }
+/// The name under which a variable passes through `regent launch`. Regent's own keep theirs, because the launcher reads them.
+pub(crate) fn env_name(name: &str) -> String {
+    if name.starts_with("REGENT_") { name.to_owned() } else { format!("{DEFERRED_PREFIX}{name}") }
 }
 
 /// A command that runs `program` as the server's `user`, who is looked up in `root`. With `chroot` it also runs in there.
@@ -75,12 +75,12 @@ pub(crate) fn main(args: &[OsString]) -> ExitCode {
         eprintln!("regent launch: this sub-command is used by the supervisor only");
         return ExitCode::from(NOT_STARTED);
     };
-    let Err(error) = become_program(&spec, &args[1..]);
+    let Err(error) = exec_spec(&spec, &args[1..]);
     eprintln!("regent launch: cannot start {}: {error}", spec.program.display());
     ExitCode::from(NOT_STARTED)
 }
 
-fn become_program(spec: &Spec, more_args: &[OsString]) -> Result<std::convert::Infallible, Error> {
+fn exec_spec(spec: &Spec, more_args: &[OsString]) -> Result<std::convert::Infallible, Error> {
     // A session, and with it a process group, that can be killed as one.
     rustix::process::setsid().map_err(Error::system("create a session"))?;
     if let Some(value) = spec.oom_score_adj {
@@ -90,15 +90,15 @@ fn become_program(spec: &Spec, more_args: &[OsString]) -> Result<std::convert::I
         rustix::process::chroot(root).map_err(Error::path("change the root directory to", root))?;
         rustix::process::chdir("/").map_err(Error::system("enter the root directory"))?;
     }
-    // Opened before the rights go, so that it does not matter who made them; a FIFO waits here for its other end.
+    // Open these before dropping privileges, so that their owner does not matter. A FIFO blocks here until its other end is opened.
     let stdin = spec.stdin.as_deref().map(|path| open(path, OpenOptions::new().read(true))).transpose()?;
     let stdout =
         spec.stdout.as_deref().map(|path| open(path, OpenOptions::new().write(true).create(true).truncate(true))).transpose()?;
     if let Some(account) = &spec.account {
-        drop_rights(account).map_err(Error::system("change the user"))?;
+        drop_privileges(account).map_err(Error::system("change the user"))?;
     }
     rustix::process::chdir(&spec.cwd).map_err(Error::path("enter", &spec.cwd))?;
-    // Last, because a change of user clears it; then the look whether the parent died before.
+    // Set this last, because changing the user clears it. Then check whether the parent has already died.
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL)).map_err(Error::system("bind to the supervisor"))?;
     let parent = rustix::process::getppid().map_or(0, |pid| pid.as_raw_nonzero().get().unsigned_abs());
     if parent != spec.parent {
@@ -108,15 +108,15 @@ fn become_program(spec: &Spec, more_args: &[OsString]) -> Result<std::convert::I
     let mut command = Command::new(&spec.program);
     command.args(&spec.args).args(more_args);
     for (name, value) in std::env::vars_os() {
-        if let Some(plain) = name.to_str().and_then(|name| name.strip_prefix(DEFERRED)) {
+        if let Some(plain) = name.to_str().and_then(|name| name.strip_prefix(DEFERRED_PREFIX)) {
             command.env_remove(&name).env(plain, value);
         }
     }
     if !spec.owned.is_empty() {
-        let (persisted, said) = crate::persisted::arguments(&spec.cwd, &spec.owned);
+        let (persisted, warning) = crate::persisted::arguments(&spec.cwd, &spec.owned);
         command.args(persisted);
-        if let Some(said) = said {
-            eprintln!("{said}");
+        if let Some(warning) = warning {
+            eprintln!("{warning}");
         }
     }
     if let Some(file) = stdin {
@@ -128,15 +128,15 @@ fn become_program(spec: &Spec, more_args: &[OsString]) -> Result<std::convert::I
     Err(Error::path("run", &spec.program)(command.exec()))
 }
 
-/// Groups first: without root's rights they cannot be changed. These calls are of this thread, and it is the only one.
-fn drop_rights(account: &Account) -> rustix::io::Result<()> {
+/// Groups come first, because only root can change them. These calls affect only this thread, which is the only one.
+fn drop_privileges(account: &Account) -> rustix::io::Result<()> {
     let groups: Vec<_> = account.groups.iter().copied().map(rustix::fs::Gid::from_raw).collect();
     rustix::thread::set_thread_groups(&groups)?;
     rustix::thread::set_thread_res_gid(account.gid(), account.gid(), account.gid())?;
     rustix::thread::set_thread_res_uid(account.uid(), account.uid(), account.uid())
 }
 
-/// The run directory belongs to the server's user: a symbolic link of its is not followed with our rights.
-fn open(path: &Path, how: &mut OpenOptions) -> Result<File, Error> {
-    how.allow_fifo().mode(0o600).custom_flags(crate::files::no_follow()).open(path).map_err(Error::path("open", path))
+/// The server's user owns the run directory, so its symbolic links must not be followed with the supervisor's privileges.
+fn open(path: &Path, options: &mut OpenOptions) -> Result<File, Error> {
+    options.allow_fifo().mode(0o600).custom_flags(crate::files::no_follow()).open(path).map_err(Error::path("open", path))
 }

@@ -4,15 +4,15 @@
 //!   agent ── Request (unix socket, one JSON object a line) ──► supervisor ── signals ──► server's process tree
 //!         ◄── Event ────────────────────────────────────────
 //!
-//!   regent supervise            takes the lock, kills what a dead predecessor left, makes a PID namespace
-//!     └─ regent supervise-inner PID 1 of it: owns the tree, talks to the agent (the outer one where no namespace can be had)
+//!   regent supervise            takes the lock, kills a previous supervisor's leftovers, creates a PID namespace
+//!     └─ regent supervise-inner its PID 1: owns the tree, talks to the agent (without a namespace, the outer process does)
 //!          ├─ thread "switch"   sleeps until the deadline, then fences; shares nothing with the rest that could block
 //!          ├─ threads "files", "probe", "log", "usage"   everything that a hung disk or a full pipe could block
-//!          └─ regent launch     changes root, user and session, then becomes the server or a tool
+//!          └─ regent launch     changes root, user and session, then executes the server or a tool
 //! ```
 //!
-//! Architecture invariants: it starts nothing on its own; after the deadline that it was armed with nothing of the server
-//! runs, whatever the agent does; the path from the deadline to the kill allocates nothing and calls no other process.
+//! Architecture invariants: The supervisor starts nothing on its own. No server process runs after the armed deadline, whatever
+//! the agent does. The path from the deadline to the kill allocates nothing and calls no other process.
 
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::disallowed_methods))]
 
@@ -21,19 +21,20 @@ pub mod binlog;
 mod block_device;
 mod clock;
 pub mod cluster_marker;
+mod compat;
 mod confine;
 mod control_socket;
 mod cpu_saturation;
 mod daemon;
 mod data_dir;
 mod error;
+pub mod external_dirs;
 mod files;
-pub mod homes;
 mod launch;
 mod leftover;
 mod link;
 mod log;
-mod older;
+mod old_binaries;
 mod options;
 mod outer;
 pub mod persisted;
@@ -58,12 +59,13 @@ mod worker;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+pub use crate::compat::root::*;
 pub use clock::now_ns;
-pub use control_socket::{pass_file, sealed_name};
+pub use control_socket::{abstract_name, token_file};
 pub use data_dir::used_bytes;
 pub use error::Error;
 pub use launch::command_as;
-pub use older::OLDER;
+pub use old_binaries::OLD_BINARIES_DIR;
 pub use options::{Namespace, Options};
 pub use tail::Tail;
 pub use tools::{COPY_BY_SQL, INIT_SCRIPTS};
@@ -75,7 +77,7 @@ pub fn run(options: Options) -> ExitCode {
     outer::run(&options)
 }
 
-/// The hidden sub-command that becomes the server or a tool: `regent launch SPEC`. Never returns when all went well.
+/// The hidden subcommand `regent launch SPEC`, which executes the server or a tool. Returns only on failure.
 #[must_use]
 pub fn launch(args: &[OsString]) -> ExitCode {
     launch::main(args)

@@ -8,33 +8,30 @@ use std::os::unix::net::UnixStream;
 use crate::error::Error;
 use crate::protocol::{Event, LINE_MAX, Request};
 
-/// Bytes that may wait for the agent to read them.
-const WAITING_MAX: usize = 1 << 20;
+/// The limit on bytes that the agent has not read yet.
+const BACKLOG_MAX: usize = 1 << 20;
 
-/// Progress is told only while less than this waits: it may be lost, replies may not.
+/// Progress events are dropped above this backlog. Replies never are.
 const PROGRESS_MAX: usize = 64 << 10;
 
-/// One connection.
 #[derive(Debug)]
 pub(crate) struct Link {
     stream: UnixStream,
     /// Unique among the connections of this supervisor.
     pub(crate) number: u64,
-    /// Whether the agent has said hello in our version.
+    /// Whether the agent has sent a hello with the right protocol version.
     pub(crate) greeted: bool,
     input: Vec<u8>,
     output: Vec<u8>,
     written: usize,
 }
 
-/// Who waits for a reply.
+/// Identifies a request that awaits its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ticket {
     pub(crate) link: u64,
     pub(crate) id: u64,
 }
-
-// === impl Link ===
 
 impl Link {
     pub(crate) fn new(stream: UnixStream, number: u64) -> Result<Self, Error> {
@@ -42,7 +39,7 @@ impl Link {
         Ok(Self { stream, number, greeted: false, input: Vec::new(), output: Vec::new(), written: 0 })
     }
 
-    /// Reads what is there, at most one buffer full. An error ends the connection.
+    /// Reads the available input, up to one buffer. An error ends the connection.
     pub(crate) fn read(&mut self) -> Result<(), Error> {
         let mut buffer = [0_u8; 16 << 10];
         match self.stream.read(&mut buffer) {
@@ -71,14 +68,14 @@ impl Link {
             .map_err(|error| Error::Refused(format!("the agent sent an invalid request: {error}")))
     }
 
-    /// Queues an event and writes what the socket takes.
+    /// Queues an event and writes as much as the socket accepts.
     pub(crate) fn send(&mut self, event: &Event) -> Result<(), Error> {
-        let waiting = self.output.len() - self.written;
-        if matches!(event, Event::Progress { .. }) && waiting > PROGRESS_MAX {
+        let backlog = self.output.len() - self.written;
+        if matches!(event, Event::Progress { .. }) && backlog > PROGRESS_MAX {
             return Ok(());
         }
         let line = serde_json::to_vec(event).map_err(|error| Error::Refused(format!("write an event: {error}")))?;
-        if waiting + line.len() > WAITING_MAX {
+        if backlog + line.len() > BACKLOG_MAX {
             return Err(Error::Refused("the agent is not reading its connection".to_owned()));
         }
         self.output.drain(..std::mem::take(&mut self.written));
@@ -87,7 +84,7 @@ impl Link {
         self.write()
     }
 
-    /// Writes what the socket takes.
+    /// Writes as much as the socket accepts.
     pub(crate) fn write(&mut self) -> Result<(), Error> {
         while self.has_output() {
             match self.stream.write(&self.output[self.written..]) {

@@ -11,13 +11,12 @@ use crate::tail::Tail;
 /// Bytes kept for the console. Even if JSON escapes each of them, they fit in one line of the protocol.
 const RECENT_MAX: usize = 64 << 10;
 
-/// Chunks that may wait; more are dropped.
-const WAITING_MAX: usize = 256;
+/// Chunks beyond this queue length are dropped.
+const QUEUE_MAX: usize = 256;
 
-/// Longest wait for the last words at the end.
-const FLUSH: Duration = Duration::from_millis(200);
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The way to standard error.
+/// A non-blocking handle to standard error.
 #[derive(Debug)]
 pub(crate) struct Log {
     chunks: SyncSender<Vec<u8>>,
@@ -25,14 +24,12 @@ pub(crate) struct Log {
     recent: RefCell<Tail>,
 }
 
-// === impl Log ===
-
 impl Log {
     pub(crate) fn start() -> Result<Self, Error> {
-        let (chunks, waiting) = sync_channel::<Vec<u8>>(WAITING_MAX);
+        let (chunks, queue) = sync_channel::<Vec<u8>>(QUEUE_MAX);
         let (end, ended) = sync_channel(1);
         let body = move || {
-            while let Ok(chunk) = waiting.recv() {
+            while let Ok(chunk) = queue.recv() {
                 let _ = std::io::stderr().write_all(&chunk);
             }
             let _ = end.send(());
@@ -41,13 +38,13 @@ impl Log {
         Ok(Self { chunks, ended, recent: RefCell::new(Tail::new(RECENT_MAX)) })
     }
 
-    /// One line of the supervisor's own.
-    pub(crate) fn say(&self, line: &str) {
-        self.pass(format!("regent-supervisor: {line}\n").into_bytes());
+    /// Logs one line from the supervisor.
+    pub(crate) fn info(&self, line: &str) {
+        self.forward(format!("regent-supervisor: {line}\n").into_bytes());
     }
 
-    /// What the server wrote, as it is.
-    pub(crate) fn pass(&self, chunk: Vec<u8>) {
+    /// Forwards the server's output unchanged.
+    pub(crate) fn forward(&self, chunk: Vec<u8>) {
         self.recent.borrow_mut().push(&chunk);
         let _ = self.chunks.try_send(chunk);
     }
@@ -57,9 +54,9 @@ impl Log {
         self.recent.borrow().whole_lines()
     }
 
-    /// Waits a moment until everything is written.
-    pub(crate) fn end(self) {
+    /// Waits briefly for the queued output to be written.
+    pub(crate) fn close(self) {
         drop(self.chunks);
-        let _ = self.ended.recv_timeout(FLUSH);
+        let _ = self.ended.recv_timeout(FLUSH_TIMEOUT);
     }
 }

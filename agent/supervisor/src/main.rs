@@ -1,4 +1,4 @@
-//! The supervisor alone, for images in which the whole `regent` has no place, and for tests.
+//! A standalone supervisor, for tests and for images that cannot carry the full `regent` binary.
 //!
 //! `regent-supervisor --socket S --data-dir D --run-dir R [--user U] [--agent U] [--root DIR] [--namespace auto|never] -- PROGRAM [ARGS]`
 
@@ -16,8 +16,8 @@ fn main() -> ExitCode {
     }
     match parse(std::env::args().skip(1)) {
         Ok(options) => regent_supervisor::run(options),
-        Err(why) => {
-            eprintln!("{why}\n{USAGE}");
+        Err(error) => {
+            eprintln!("{error}\n{USAGE}");
             ExitCode::from(2)
         }
     }

@@ -16,17 +16,15 @@ pub struct Options {
     pub data_dir: PathBuf,
     /// Where sockets, FIFOs and short-lived secrets live; best on a tmpfs.
     pub run_dir: PathBuf,
-    /// Who the server and the tools run as: a name, or `uid[:gid]`. `None`: as the supervisor itself.
+    /// The user of the server and the tools: a name, or `uid[:gid]`. `None`: the supervisor's user.
     pub user: Option<String>,
-    /// Who the agent runs as, where it is another than the supervisor's own user: a name, or `uid[:gid]`. Without root privileges
-    /// the two need a group in common.
+    /// The agent's user, if it differs from the supervisor's: a name, or `uid[:gid]`. Without root, the two must share a group.
     #[serde(default)]
     pub agent: Option<String>,
     /// The root directory of the server and the tools. Needs root privileges.
     pub root: Option<PathBuf>,
     /// The server's program and its first arguments; [`crate::protocol::Start`] appends to them.
     pub command: Vec<String>,
-    /// Whether to make a PID namespace.
     pub namespace: Namespace,
 }
 
@@ -34,25 +32,22 @@ pub struct Options {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Namespace {
-    /// Where the machine lets us.
+    /// If the operating system permits it.
     #[default]
     Auto,
-    /// Never.
     Never,
 }
 
-// === impl Options ===
-
 impl Options {
-    /// Checks what can be checked without touching the machine.
+    /// Validates the options without any I/O.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let paths = [("socket", &self.socket), ("data directory", &self.data_dir), ("run directory", &self.run_dir)];
-        for (what, path) in paths.into_iter().chain(self.root.as_ref().map(|root| ("root", root))) {
+        for (label, path) in paths.into_iter().chain(self.root.as_ref().map(|root| ("root", root))) {
             if !is_plain_absolute(path) {
-                return Err(Error::Options(format!("the {what} must be an absolute path without '..': {}", path.display())));
+                return Err(Error::Options(format!("the {label} must be an absolute path without '..': {}", path.display())));
             }
             if path.to_str().is_none() {
-                return Err(Error::Options(format!("the {what} must be valid UTF-8: {}", path.display())));
+                return Err(Error::Options(format!("the {label} must be valid UTF-8: {}", path.display())));
             }
         }
         if self.data_dir.file_name().is_none() || self.data_dir.parent() == Some(Path::new("/")) {
@@ -70,21 +65,21 @@ impl Options {
     }
 
     /// `<data directory><suffix>`, beside the data directory.
-    pub(crate) fn beside(&self, suffix: &str) -> PathBuf {
+    pub(crate) fn sibling(&self, suffix: &str) -> PathBuf {
         let mut name = self.data_dir.as_os_str().to_owned();
         name.push(suffix);
         PathBuf::from(name)
     }
 
-    /// A path of the server's world as this process sees it.
-    pub(crate) fn outside(&self, path: &Path) -> PathBuf {
+    /// Translates a path under the server's root directory into one for this process.
+    pub(crate) fn host_path(&self, path: &Path) -> PathBuf {
         match &self.root {
             Some(root) => root.join(path.strip_prefix("/").unwrap_or(path)),
             None => path.to_path_buf(),
         }
     }
 
-    /// Whether the path lies in the run directory, by its text.
+    /// Whether the path is lexically inside the run directory.
     pub(crate) fn in_run_dir(&self, path: &Path) -> bool {
         is_plain_absolute(path) && path != self.run_dir && path.starts_with(&self.run_dir)
     }

@@ -1,5 +1,5 @@
-//! The start: lock, leftovers, namespace. Where there is a namespace this process stays outside of it, passes signals in and
-//! ends when the inner one ends; the inner one dies with it.
+//! Supervisor startup: takes the lock, kills leftover processes and creates the PID namespace. This outer process stays outside
+//! the namespace, forwards signals, and exits with the inner process. If it dies, so does the inner one.
 
 use std::ffi::OsString;
 use std::io::Read;
@@ -22,21 +22,21 @@ use crate::confine;
 use crate::daemon::{self, Setup};
 use crate::error::Error;
 use crate::options::{Namespace, Options};
-use crate::tree::Reach;
+use crate::tree::KillScope;
 use crate::{control_socket, data_dir, files, leftover};
 
 /// The sub-command of the process inside the namespace.
 pub(crate) const INNER_COMMAND: &str = "supervise-inner";
 
-/// The sub-command that only tries whether user namespaces work: a failure half-way cannot be undone.
+/// The subcommand that tests whether user namespaces work, because a partial failure cannot be undone.
 pub(crate) const TRIAL_COMMAND: &str = "supervise-trial";
 
-/// How long a predecessor that was just killed may hold the lock and the socket until it is gone.
-pub(crate) const DYING: Duration = Duration::from_secs(1);
+/// How long a supervisor that was just killed may still hold the lock and the socket.
+pub(crate) const EXIT_GRACE: Duration = Duration::from_secs(1);
 
-/// What the outer process tells the inner one.
+/// The arguments that the outer process passes to the inner one.
 #[derive(Debug, Serialize, Deserialize)]
-struct Inner {
+struct InnerSpec {
     options: Options,
     refused: Vec<String>,
     oom_score_adj: Option<i32>,
@@ -44,13 +44,13 @@ struct Inner {
 
 /// `regent supervise`.
 pub(crate) fn run(options: &Options) -> ExitCode {
-    supervise(options).unwrap_or_else(complain)
+    supervise(options).unwrap_or_else(print_error)
 }
 
 /// `regent supervise-inner SPEC`: standard input is the lock, standard output a pipe that breaks when the outer process dies.
 pub(crate) fn inner(args: &[OsString]) -> ExitCode {
-    let spec = args.first().and_then(|text| serde_json::from_str::<Inner>(text.to_str()?).ok());
-    let Some(Inner { options, mut refused, oom_score_adj }) = spec else {
+    let spec = args.first().and_then(|text| serde_json::from_str::<InnerSpec>(text.to_str()?).ok());
+    let Some(InnerSpec { options, mut refused, oom_score_adj }) = spec else {
         eprintln!("regent-supervisor: the sub-command {INNER_COMMAND} is used by the supervisor only");
         return ExitCode::FAILURE;
     };
@@ -61,10 +61,10 @@ pub(crate) fn inner(args: &[OsString]) -> ExitCode {
             return Err(Error::Refused("the outer process is dead".to_owned()));
         }
         let account = Account::of(&options)?;
-        confine::make_world(&options, true, &mut refused)?;
-        Ok(Setup { account, options, reach: Reach::Namespace, refused, oom_score_adj, has_outer: true, in_container: false })
+        confine::set_up_mounts(&options, true, &mut refused)?;
+        Ok(Setup { account, options, scope: KillScope::Namespace, refused, oom_score_adj, has_outer: true, in_container: false })
     };
-    prepare().and_then(daemon::run).unwrap_or_else(complain)
+    prepare().and_then(daemon::run).unwrap_or_else(print_error)
 }
 
 /// `regent supervise-trial`.
@@ -73,7 +73,7 @@ pub(crate) fn trial() -> ExitCode {
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "the form that unwrap_or_else wants")]
-fn complain(error: Error) -> ExitCode {
+fn print_error(error: Error) -> ExitCode {
     eprintln!("regent-supervisor: {error}");
     ExitCode::FAILURE
 }
@@ -84,16 +84,18 @@ fn supervise(options: &Options) -> Result<ExitCode, Error> {
     if options.root.is_some() && !rustix::process::geteuid().is_root() {
         return Err(Error::Options("only root can give the server another root directory (--root)".to_owned()));
     }
-    data_dir::make_homes(options, account.as_ref())?;
+    data_dir::create_dirs(options, account.as_ref())?;
     let agent = Account::of_agent(options)?;
     if let Some(agent) = &agent {
         data_dir::share_run_dir(options, agent)?;
     }
-    // In a namespace of an ordinary user nobody else has a number, and the agent could not be told from others.
-    let must_stay = agent.is_some() && !rustix::process::geteuid().is_root();
-    // Whoever starts a server for himself alone has its directory to himself, too.
+    // An unprivileged user namespace maps no other uid, so the agent could not be identified.
+    let no_namespace = agent.is_some() && !rustix::process::geteuid().is_root();
+    // A supervisor that is bound to its parent runs a temporary server, whose directory is private.
     let bound = rustix::process::parent_process_death_signal().is_ok_and(|signal| signal.is_some());
-    if let Some(dir) = account.as_ref().filter(|_| !bound).and_then(|server| control_socket::weak_spot(&options.socket, server)) {
+    if let Some(dir) =
+        account.as_ref().filter(|_| !bound).and_then(|server| control_socket::insecure_dir(&options.socket, server))
+    {
         eprintln!(
             "regent-supervisor: the server's user can replace the agent's socket, because it can modify {}: put --socket in a \
              directory that only root can modify",
@@ -109,14 +111,14 @@ fn supervise(options: &Options) -> Result<ExitCode, Error> {
     let mut refused = Vec::new();
     let oom_score_adj = protect_from_oom(&mut refused);
     let is_init = rustix::process::getpid().is_init();
-    if !is_init && !must_stay && options.namespace == Namespace::Auto {
-        match make_namespace(account.as_ref()) {
-            Ok(()) => return stay_outside(&Inner { options: options.clone(), refused, oom_score_adj }, lock),
+    if !is_init && !no_namespace && options.namespace == Namespace::Auto {
+        match create_namespace(account.as_ref()) {
+            Ok(()) => return run_inner(&InnerSpec { options: options.clone(), refused, oom_score_adj }, lock),
             Err(error) => refused.push(format!("a PID namespace: {error}")),
         }
     }
-    confine::make_world(options, false, &mut refused)?;
-    let reach = if is_init { Reach::Namespace } else { Reach::Descendants };
+    confine::set_up_mounts(options, false, &mut refused)?;
+    let reach = if is_init { KillScope::Namespace } else { KillScope::Descendants };
     if !is_init {
         let own = Some(rustix::process::getpid());
         rustix::process::set_child_subreaper(own).map_err(Error::system("become a child subreaper"))?;
@@ -125,20 +127,20 @@ fn supervise(options: &Options) -> Result<ExitCode, Error> {
     if in_container && let Err(error) = rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable) {
         refused.push(format!("protection from debuggers of the server's user: {error}"));
     }
-    daemon::run(Setup { options: options.clone(), account, reach, refused, oom_score_adj, has_outer: false, in_container })
+    daemon::run(Setup { options: options.clone(), account, scope: reach, refused, oom_score_adj, has_outer: false, in_container })
 }
 
-/// One supervisor for each data directory. The lock goes with the last process that holds it, however it ends.
+/// Ensures one supervisor per data directory. The lock is released when its last holder exits, for any reason.
 fn lock(options: &Options) -> Result<File, Error> {
-    let path = options.beside(".supervisor.lock");
-    let mut how = OpenOptions::new();
-    how.read(true).write(true).create(true).truncate(false).mode(0o600).custom_flags(crate::files::no_follow());
-    let file = how.open(&path).map_err(Error::path("open the lock", &path))?;
-    let until = Instant::now() + DYING;
+    let path = options.sibling(".supervisor.lock");
+    let mut opener = OpenOptions::new();
+    opener.read(true).write(true).create(true).truncate(false).mode(0o600).custom_flags(crate::files::no_follow());
+    let file = opener.open(&path).map_err(Error::path("open the lock", &path))?;
+    let deadline = Instant::now() + EXIT_GRACE;
     loop {
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(file),
-            Err(rustix::io::Errno::WOULDBLOCK | rustix::io::Errno::INTR) if Instant::now() < until => {
+            Err(rustix::io::Errno::WOULDBLOCK | rustix::io::Errno::INTR) if Instant::now() < deadline => {
                 std::thread::sleep(Duration::from_millis(20));
             }
             Err(rustix::io::Errno::WOULDBLOCK) => {
@@ -149,7 +151,7 @@ fn lock(options: &Options) -> Result<File, Error> {
     }
 }
 
-/// The supervisor must be the last to go when memory runs out. Returns the value that the server shall have again.
+/// Makes the supervisor the OOM killer's last victim. Returns the previous score, to restore for the server.
 fn protect_from_oom(refused: &mut Vec<String>) -> Option<i32> {
     let before = fs::read_to_string("/proc/self/oom_score_adj").ok()?.trim().parse().ok()?;
     match fs::write("/proc/self/oom_score_adj", "-1000") {
@@ -161,28 +163,28 @@ fn protect_from_oom(refused: &mut Vec<String>) -> Option<i32> {
     }
 }
 
-/// A PID namespace for the next child.
-fn make_namespace(account: Option<&Account>) -> Result<(), Error> {
+/// Creates a PID namespace for the next child.
+fn create_namespace(account: Option<&Account>) -> Result<(), Error> {
     let Err(error) = confine::unshare(UnshareFlags::NEWPID) else { return Ok(()) };
     if account.is_some() {
         return Err(Error::system("unshare")(error));
     }
-    let mut tried = Command::new("/proc/self/exe");
-    tried.arg(TRIAL_COMMAND).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    let works = tried.status().is_ok_and(|status| status.success());
+    let mut probe = Command::new("/proc/self/exe");
+    probe.arg(TRIAL_COMMAND).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    let works = probe.status().is_ok_and(|status| status.success());
     if !works {
         return Err(Error::Refused(format!("{error}, and no user namespace either")));
     }
     confine::unshare_as_user()
 }
 
-/// Starts the inner process and waits for its end; SIGTERM and SIGINT go to it.
-fn stay_outside(spec: &Inner, lock: File) -> Result<ExitCode, Error> {
+/// Starts the inner process, forwards SIGTERM and SIGINT to it, and waits for its exit.
+fn run_inner(spec: &InnerSpec, lock: File) -> Result<ExitCode, Error> {
     let text = serde_json::to_string(spec).map_err(|error| Error::Options(format!("pass the options on: {error}")))?;
     let mut signals = daemon::signal_pipe(&[signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT])?;
-    let (life, broken_at_death) = std::io::pipe().map_err(Error::system("create a pipe"))?;
+    let (alive_reader, alive_writer) = std::io::pipe().map_err(Error::system("create a pipe"))?;
     let mut command = Command::new("/proc/self/exe");
-    command.arg(INNER_COMMAND).arg(text).stdin(lock).stdout(broken_at_death).process_group(0);
+    command.arg(INNER_COMMAND).arg(text).stdin(lock).stdout(alive_writer).process_group(0);
     let mut child = command.spawn().map_err(Error::system("start the inner supervisor"))?;
     drop(command);
     let pid = Pid::from_child(&child);
@@ -198,14 +200,14 @@ fn stay_outside(spec: &Inner, lock: File) -> Result<ExitCode, Error> {
         }
     }
     let status = child.wait().map_err(Error::system("wait for the inner supervisor"))?;
-    drop(life);
+    drop(alive_reader);
     match status.code() {
         Some(code) => Ok(ExitCode::from(u8::try_from(code).unwrap_or(1))),
         None => Err(Error::Refused(format!("the inner supervisor was killed ({status}), and the server with it"))),
     }
 }
 
-/// Whether a signal has come since the last look.
+/// Whether a signal has arrived since the last call.
 pub(crate) fn take_signal(signals: &mut UnixStream) -> bool {
     let mut any = false;
     while matches!(signals.read(&mut [0_u8; 64]), Ok(1..)) {

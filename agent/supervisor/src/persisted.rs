@@ -13,10 +13,10 @@ use serde_json::Value;
 /// In the data directory.
 const FILE: &str = "mysqld-auto.cnf";
 
-/// The arguments for what people have persisted in `data_dir`, without names that are in `owned` (one that ends in `*` stands for all
-/// that begin so); and what there is to say of it.
+/// Returns the command-line arguments for the parameters persisted in `data_dir`, and an optional warning. Names in `managed` are
+/// left out. A trailing `*` matches any suffix.
 #[must_use]
-pub fn arguments(data_dir: &Path, owned: &[String]) -> (Vec<String>, Option<String>) {
+pub fn arguments(data_dir: &Path, managed: &[String]) -> (Vec<String>, Option<String>) {
     let text = match fs::read_to_string(data_dir.join(FILE)) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return (Vec::new(), None),
@@ -28,24 +28,24 @@ pub fn arguments(data_dir: &Path, owned: &[String]) -> (Vec<String>, Option<Stri
     };
     let mut all = Vec::new();
     collect(&file, &mut all);
-    let is_owned = |name: &str| {
-        owned.iter().any(|owned| owned.strip_suffix('*').map_or(owned == name, |beginning| name.starts_with(beginning)))
+    let is_managed = |name: &str| {
+        managed.iter().any(|managed| managed.strip_suffix('*').map_or(managed == name, |prefix| name.starts_with(prefix)))
     };
-    let (ours, theirs): (Vec<_>, Vec<_>) = all.into_iter().partition(|(name, _)| is_owned(name));
-    let names: Vec<&str> = ours.iter().map(|(name, _)| *name).collect();
-    let said = (!names.is_empty()).then(|| {
+    let (ignored, allowed): (Vec<_>, Vec<_>) = all.into_iter().partition(|(name, _)| is_managed(name));
+    let names: Vec<&str> = ignored.iter().map(|(name, _)| *name).collect();
+    let warning = (!names.is_empty()).then(|| {
         let names = names.join(", ");
         format!("persisted settings that Regent manages are ignored ({names}): RESET PERSIST removes them")
     });
-    // Some can be persisted and are no options, or belong to a plugin that has gone.
-    (theirs.iter().map(|(name, value)| format!("--loose-{name}={value}")).collect(), said)
+    // `--loose`, because some persisted variables are not command-line options, or belong to a removed plugin.
+    (allowed.iter().map(|(name, value)| format!("--loose-{name}={value}")).collect(), warning)
 }
 
-/// Groups differ between versions; a setting is whatever has a value.
+/// The grouping differs between versions, so any object with a `Value` counts as a parameter.
 fn collect<'a>(group: &'a Value, all: &mut Vec<(&'a str, &'a str)>) {
     for (name, inner) in group.as_object().into_iter().flatten() {
         match inner.get("Value").and_then(Value::as_str) {
-            // Nothing else is a name, and no program takes a zero.
+            // Skip invalid names, and values with a NUL byte, which an argument cannot contain.
             Some(value)
                 if name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.".contains(&byte)) && !value.contains('\0') =>
             {
@@ -68,23 +68,23 @@ mod tests {
         {"innodb_log_buffer_size": {"Value": "8388608"}}}}"#;
 
     #[test]
-    fn what_people_persist_counts_unless_it_is_owned() {
+    fn persisted_parameters_apply_unless_regent_manages_them() {
         let dir = tempfile::tempdir().unwrap();
-        let owned = ["sync_relay_log", "rpl_semi_sync*"].map(str::to_owned);
-        assert_eq!(arguments(dir.path(), &owned), (Vec::new(), None), "nothing was persisted");
+        let managed = ["sync_relay_log", "rpl_semi_sync*"].map(str::to_owned);
+        assert_eq!(arguments(dir.path(), &managed), (Vec::new(), None), "nothing was persisted");
         std::fs::write(dir.path().join(FILE), PERSISTED).unwrap();
-        let (mut arguments, said) = arguments(dir.path(), &owned);
+        let (mut arguments, warning) = arguments(dir.path(), &managed);
         arguments.sort();
         assert_eq!(arguments, ["--loose-innodb_log_buffer_size=8388608", "--loose-long_query_time=3.5"]);
-        let said = said.unwrap();
-        assert!(said.contains("rpl_semi_sync_source_timeout") && said.contains("sync_relay_log"), "{said}");
+        let warning = warning.unwrap();
+        assert!(warning.contains("rpl_semi_sync_source_timeout") && warning.contains("sync_relay_log"), "{warning}");
     }
 
     #[test]
-    fn a_broken_file_keeps_no_server_from_starting() {
+    fn corrupt_file_does_not_prevent_the_start() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(FILE), "{").unwrap();
-        let (arguments, said) = arguments(dir.path(), &[]);
-        assert!(arguments.is_empty() && said.is_some_and(|said| said.contains(FILE)));
+        let (arguments, warning) = arguments(dir.path(), &[]);
+        assert!(arguments.is_empty() && warning.is_some_and(|warning| warning.contains(FILE)));
     }
 }

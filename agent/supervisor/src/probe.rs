@@ -1,5 +1,6 @@
-//! The disk probe: a small write and a sync on the data volume, by a thread of its own. At most one is in flight: while a disk
-//! hangs, further probes are refused at once. The same thread notes whose the data are: beside a running server, too.
+//! The disk probe: a small write and sync on the data volume, on its own thread. At most one is in flight, so further probes are
+//! refused at once while a disk hangs. The same thread writes the cluster marker and other small files, even while the server
+//! runs.
 
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
@@ -12,16 +13,15 @@ use regent_sys::fs::{File, OpenOptions};
 use crate::account::Account;
 use crate::error::Error;
 use crate::options::Options;
-use crate::protocol::{Done, FileContent};
+use crate::protocol::{FileContent, RpcReply};
 use crate::wake::Wake;
 use crate::{data_dir, files};
 
-/// Bytes of one probe: one page.
-const SIZE: usize = 4096;
+/// One page.
+const PROBE_BYTES: usize = 4096;
 
-/// What the thread does.
 #[derive(Debug)]
-pub(crate) enum Touch {
+pub(crate) enum ProbeTask {
     /// Write and sync.
     Disk,
     /// See [`data_dir::claim`].
@@ -34,34 +34,32 @@ pub(crate) enum Touch {
     Files(Vec<FileContent>),
 }
 
-/// The main loop's end.
+/// The main loop's handle to the probe thread.
 #[derive(Debug)]
 pub(crate) struct Probe {
-    asks: SyncSender<Touch>,
-    results: Receiver<Result<Done, Error>>,
-    /// When the one in flight was asked for.
+    tasks: SyncSender<ProbeTask>,
+    results: Receiver<Result<RpcReply, Error>>,
+    /// When the task in flight was submitted.
     since: Option<Instant>,
 }
 
-// === impl Probe ===
-
 impl Probe {
     pub(crate) fn start(options: Options, account: Option<Account>, main: Wake) -> Result<Self, Error> {
-        let (asks, waiting) = sync_channel(1);
+        let (tasks, queue) = sync_channel(1);
         let (send, results) = sync_channel(1);
         crate::thread::start("probe", move || {
-            while let Ok(touch) = waiting.recv() {
-                let result = match touch {
-                    Touch::Disk => {
+            while let Ok(task) = queue.recv() {
+                let result = match task {
+                    ProbeTask::Disk => {
                         let path = data_dir::probe_file(&options);
                         write(&path, account.as_ref()).map_err(Error::path("write and sync", &path))
                     }
-                    Touch::Claim { cluster, proven } => {
-                        data_dir::claim(&options, account.as_ref(), &cluster, proven).map(|()| Done::Ok)
+                    ProbeTask::Claim { cluster, proven } => {
+                        data_dir::claim(&options, account.as_ref(), &cluster, proven).map(|()| RpcReply::Ok)
                     }
-                    Touch::Wal => files::mend_wal(&options),
-                    Touch::Timelines { next, archive, withdraw } => files::pass_timelines(&options, next, archive, &withdraw),
-                    Touch::Files(all) => files::write_all(&options, account.as_ref(), &all).map(|()| Done::Ok),
+                    ProbeTask::Wal => files::repair_wal(&options),
+                    ProbeTask::Timelines { next, archive, withdraw } => files::skip_timelines(&options, next, archive, &withdraw),
+                    ProbeTask::Files(all) => files::write_all(&options, account.as_ref(), &all).map(|()| RpcReply::Ok),
                 };
                 if send.send(result).is_err() {
                     return;
@@ -69,28 +67,27 @@ impl Probe {
                 main.wake();
             }
         })?;
-        Ok(Self { asks, results, since: None })
+        Ok(Self { tasks, results, since: None })
     }
 
-    /// Begins one.
-    pub(crate) fn ask(&mut self, touch: Touch) -> Result<(), Error> {
+    pub(crate) fn submit(&mut self, task: ProbeTask) -> Result<(), Error> {
         if let Some(since) = self.since {
             return Err(Error::Refused(format!("the previous probe has not returned for {:?}", since.elapsed())));
         }
-        self.asks.try_send(touch).map_err(|_| Error::Refused("the probe thread has ended".to_owned()))?;
+        self.tasks.try_send(task).map_err(|_| Error::Refused("the probe thread has ended".to_owned()))?;
         self.since = Some(Instant::now());
         Ok(())
     }
 
-    /// The result, once.
-    pub(crate) fn result(&mut self) -> Option<Result<Done, Error>> {
+    /// Takes the result, if the task has finished.
+    pub(crate) fn result(&mut self) -> Option<Result<RpcReply, Error>> {
         let result = self.results.try_recv().ok()?;
         self.since = None;
         Some(result)
     }
 }
 
-fn write(path: &Path, account: Option<&Account>) -> io::Result<Done> {
+fn write(path: &Path, account: Option<&Account>) -> io::Result<RpcReply> {
     let started = Instant::now();
     let file: File =
         OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).custom_flags(files::no_follow()).open(path)?;
@@ -100,13 +97,13 @@ fn write(path: &Path, account: Option<&Account>) -> io::Result<Done> {
     {
         let _not_a_disk_failure = rustix::fs::fchown(&file, Some(account.uid()), Some(account.gid()));
     }
-    // Other bytes each time, so that nothing below may leave the write out.
+    // Vary the content, so that no storage layer can skip the write.
     let stamp = crate::clock::now_ns().0.to_ne_bytes();
-    let page: [u8; SIZE] = std::array::from_fn(|at| stamp[at % stamp.len()]);
+    let page: [u8; PROBE_BYTES] = std::array::from_fn(|at| stamp[at % stamp.len()]);
     file.write_all_at(&page, 0)?;
     file.sync_data()?;
     let us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
     let volume = rustix::fs::fstatvfs(&file)?;
     let bytes = |blocks: u64| blocks.saturating_mul(volume.f_frsize);
-    Ok(Done::Probed { us, free_bytes: bytes(volume.f_bavail), size_bytes: bytes(volume.f_blocks) })
+    Ok(RpcReply::Probed { us, free_bytes: bytes(volume.f_bavail), size_bytes: bytes(volume.f_blocks) })
 }

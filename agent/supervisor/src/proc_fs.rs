@@ -1,4 +1,4 @@
-//! What `/proc` says about processes.
+//! Reads process information from `/proc`.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -13,19 +13,16 @@ pub(crate) struct DirectoryId {
     ino: u64,
 }
 
-/// A process as it was seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ObservedProcess {
     pub(crate) pid: Pid,
     pub(crate) parent: i32,
-    /// Ended, waits for its parent.
+    /// Exited, but not reaped yet.
     pub(crate) zombie: bool,
 }
 
-// === impl DirectoryId ===
-
 impl DirectoryId {
-    /// `None` where there is no such directory, or we may not look.
+    /// `None` if the directory does not exist or is not accessible.
     pub(crate) fn of(path: &Path) -> Option<Self> {
         let meta = fs::metadata(path).ok()?;
         Some(Self { dev: meta.dev(), ino: meta.ino() })
@@ -36,9 +33,7 @@ impl DirectoryId {
     }
 }
 
-// === functions ===
-
-/// The file of a process.
+/// `/proc/<pid>/<file>`.
 pub(crate) fn path(pid: Pid, file: &str) -> PathBuf {
     PathBuf::from(format!("/proc/{}/{file}", pid.as_raw_nonzero()))
 }
@@ -48,49 +43,48 @@ pub(crate) fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
     status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
 }
 
-/// Whether the numbers in `/proc` are those that system calls of this process use: not so in a PID namespace that may not
-/// mount its own.
-pub(crate) fn is_ours() -> bool {
+/// Whether `/proc` belongs to this process's PID namespace. It does not if the namespace may not mount its own.
+pub(crate) fn is_own_namespace() -> bool {
     fs::read_link("/proc/self").is_ok_and(|me| me.to_str().and_then(|me| me.parse().ok()) == Some(std::process::id()))
 }
 
-/// All processes that can be seen.
+/// All visible processes.
 pub(crate) fn all() -> Vec<ObservedProcess> {
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
-    entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).filter_map(see).collect()
+    entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).filter_map(observe).collect()
 }
 
-/// One process; `None` when it is gone.
-pub(crate) fn see(number: i32) -> Option<ObservedProcess> {
-    let stat = fs::read_to_string(format!("/proc/{number}/stat")).ok()?;
-    // The name may hold blanks and brackets: what follows it starts after the last ')'.
+/// `None` if the process no longer exists.
+pub(crate) fn observe(pid: i32) -> Option<ObservedProcess> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The command name may contain spaces and parentheses, so the fields start after the last ')'.
     let mut rest = stat.rsplit_once(')')?.1.split_ascii_whitespace();
     let zombie = matches!(rest.next()?, "Z" | "X");
-    Some(ObservedProcess { pid: Pid::from_raw(number)?, parent: rest.next()?.parse().ok()?, zombie })
+    Some(ObservedProcess { pid: Pid::from_raw(pid)?, parent: rest.next()?.parse().ok()?, zombie })
 }
 
-/// Everything below `root`, nearest first.
+/// All descendants of `root`, nearest first.
 pub(crate) fn descendants(root: Pid) -> Vec<ObservedProcess> {
     let all = all();
     let mut found: Vec<ObservedProcess> = Vec::new();
     let mut parents = vec![root.as_raw_nonzero().get()];
     while let Some(parent) = parents.pop() {
-        for seen in all.iter().filter(|seen| seen.parent == parent) {
-            parents.push(seen.pid.as_raw_nonzero().get());
-            found.push(*seen);
+        for process in all.iter().filter(|process| process.parent == parent) {
+            parents.push(process.pid.as_raw_nonzero().get());
+            found.push(*process);
         }
     }
     found
 }
 
-/// Whether a process descends from `root`. One that is gone while it is looked for is taken for one that does.
-pub(crate) fn is_below(number: i32, root: u32) -> bool {
-    let mut next = Some(number);
-    // A loop cannot be, but parents change while they are looked at.
+/// Whether a process descends from `root`. One that exits during the check counts as a descendant.
+pub(crate) fn is_descendant(pid: i32, root: u32) -> bool {
+    let mut next = Some(pid);
+    // Cycles are impossible, but parents can change during the walk, so bound it.
     for _ in 0..1000 {
-        match next.map(see) {
-            Some(Some(seen)) if u32::try_from(seen.parent) == Ok(root) => return true,
-            Some(Some(seen)) => next = Some(seen.parent).filter(|parent| *parent > 0),
+        match next.map(observe) {
+            Some(Some(process)) if u32::try_from(process.parent) == Ok(root) => return true,
+            Some(Some(process)) => next = Some(process.parent).filter(|parent| *parent > 0),
             Some(None) => return true,
             None => return false,
         }

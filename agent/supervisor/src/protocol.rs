@@ -3,17 +3,18 @@
 //! The agent sends [`Request`]s, each with an id of its choice; the supervisor answers each with one [`Event::Reply`] and
 //! sends other events as they happen. One agent at a time: a new connection replaces the old one.
 
-mod ask;
-mod done;
 mod job;
+mod reply;
+mod rpc;
 mod start;
 
 use serde::{Deserialize, Serialize};
 
-pub use ask::{Ask, Expiry, StopMode};
-pub use done::{Done, Exited, Hello, Refusal, RefusalKind, Usage};
-pub use job::{Home, Job, Tool};
-pub use start::{FileContent, Mend, Replaced, Start};
+pub use crate::compat::protocol::*;
+pub use job::{ExternalDir, Job, Tool};
+pub use reply::{Exited, Hello, Refusal, RefusalKind, RpcReply, Usage};
+pub use rpc::{Expiry, Rpc, StopMode};
+pub use start::{FileContent, FormerPrimary, Start, StartRepair};
 
 /// The version that both sides must have.
 pub const PROTOCOL_VERSION: u32 = 6;
@@ -26,25 +27,19 @@ pub const LINE_MAX: usize = 1 << 20;
 pub struct Request {
     /// Chosen by the agent, returned in the reply.
     pub id: u64,
-    /// What to do.
-    pub what: Ask,
+    pub what: Rpc,
 }
 
 /// From the supervisor.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Event {
-    /// To one request.
-    Reply {
-        /// Its id.
-        id: u64,
-        /// How it went.
-        result: Result<Done, Refusal>,
-    },
-    /// The server can do nothing any more but end; [`Event::Exited`] follows. Comes where that takes a while: memory and I/O of the
-    /// process are cleared away, or others of its tree still live. Not proof that anything has ended.
+    /// The reply to the request with this id.
+    Reply { id: u64, result: Result<RpcReply, Refusal> },
+    /// The server is certain to exit, and [`Event::Exited`] follows. Sent if that takes a while, because the kernel is releasing
+    /// its memory and I/O or other server processes remain. This is not proof of an exit.
     Dying {
-        /// Which run.
+        /// The number of the server run.
         run: u64,
     },
     /// The server has ended, and its whole process tree is verified empty.
@@ -54,6 +49,6 @@ pub enum Event {
         /// The line, at most 4096 bytes.
         line: String,
     },
-    /// Somebody sent SIGTERM or SIGINT to the supervisor: the agent should hand over and stop.
+    /// The supervisor received SIGTERM or SIGINT. The agent should switch over and stop.
     ShutdownRequested,
 }

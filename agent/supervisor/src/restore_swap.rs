@@ -17,31 +17,36 @@ use crate::data_dir::{UNFINISHED, exists, rename};
 use crate::error::Error;
 use crate::files::{remove, sync_dir, write_durably};
 use crate::options::Options;
-use crate::protocol::Done;
+use crate::protocol::RpcReply;
 
-/// Where a restore leaves what it has made.
-const READY: &str = ".restored";
-/// In each directory: the number of the life whose data it holds. Copies that were made of others may lack it.
-const LIFE: &str = ".regent-life";
+/// The suffix of a restore's output directory.
+const RESTORED: &str = ".restored";
+/// Records a directory's data incarnation. A clone of another member may lack it.
+const INCARNATION_FILE: &str = ".regent-life";
 
 /// See [`crate::protocol::Job::TakeIn`].
-pub(crate) fn take_in(options: &Options, account: Option<&Account>, (now, life): (u64, u64), new: bool) -> Result<Done, Error> {
+pub(crate) fn swap_in(
+    options: &Options,
+    account: Option<&Account>,
+    (from, to): (u64, u64),
+    new: bool,
+) -> Result<RpcReply, Error> {
     let data = &options.data_dir;
-    let [old, next] = [now, life].map(|life| options.beside(&format!(".life-{life}")));
-    // A backup of another cluster may say so, too: it is done only when nothing waits to come in.
-    let waits = exists(&next)? || (new && exists(&options.beside(READY))?);
-    if !waits && life_of(data)? == Some(life) {
-        return Ok(Done::Ok);
+    let [old, next] = [from, to].map(|to| options.sibling(&format!(".life-{to}")));
+    // Another cluster's backup may record the same number, so the swap is complete only if no directory is pending.
+    let pending = exists(&next)? || (new && exists(&options.sibling(RESTORED))?);
+    if !pending && incarnation_of(data)? == Some(to) {
+        return Ok(RpcReply::Ok);
     }
     if !exists(&next)? {
-        let ready = options.beside(READY);
-        if !new || !exists(&ready)? || exists(&options.beside(&format!("{READY}{UNFINISHED}")))? {
-            return Ok(Done::Absent);
+        let ready = options.sibling(RESTORED);
+        if !new || !exists(&ready)? || exists(&options.sibling(&format!("{RESTORED}{UNFINISHED}")))? {
+            return Ok(RpcReply::Absent);
         }
         rename(&ready, &next)?;
         sync_dir(options.parent())?;
     }
-    write_durably(&next.join(LIFE), &format!("{life}\n"), account)?;
+    write_durably(&next.join(INCARNATION_FILE), &format!("{to}\n"), account)?;
     if exists(data)? {
         if exists(&old)? {
             return Err(Error::Refused(format!("{} already exists: `regentctl restore --done` removes it", old.display())));
@@ -50,13 +55,13 @@ pub(crate) fn take_in(options: &Options, account: Option<&Account>, (now, life):
         sync_dir(options.parent())?;
     }
     rename(&next, data)?;
-    remove(&options.beside(UNFINISHED))?;
+    remove(&options.sibling(UNFINISHED))?;
     sync_dir(options.parent())?;
-    Ok(Done::Ok)
+    Ok(RpcReply::Ok)
 }
 
-fn life_of(data: &Path) -> Result<Option<u64>, Error> {
-    let path = data.join(LIFE);
+fn incarnation_of(data: &Path) -> Result<Option<u64>, Error> {
+    let path = data.join(INCARNATION_FILE);
     match fs::read_to_string(&path) {
         Ok(text) => Ok(text.trim().parse().ok()),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -67,71 +72,71 @@ fn life_of(data: &Path) -> Result<Option<u64>, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data_dir::world::{holds, world};
+    use crate::data_dir::fixtures::{content, data_dirs};
 
-    struct World {
+    struct Fixture {
         options: Options,
         _dir: tempfile::TempDir,
     }
 
-    impl World {
-        /// Each directory with what it holds.
+    impl Fixture {
+        /// `dirs` has the suffix and content of each directory.
         fn new(dirs: &[(&str, &str)]) -> Self {
-            let (dir, options) = world(dirs, false);
+            let (dir, options) = data_dirs(dirs, false);
             Self { options, _dir: dir }
         }
 
-        /// Twice: whoever does not know the answer asks again.
-        fn take(&self, lives: (u64, u64), new: bool) -> Option<Done> {
-            let first = take_in(&self.options, None, lives, new).ok();
-            assert_eq!(take_in(&self.options, None, lives, new).ok(), first);
+        /// Runs the swap twice, as a caller that lost the reply would.
+        fn swap(&self, from_to: (u64, u64), new: bool) -> Option<RpcReply> {
+            let first = swap_in(&self.options, None, from_to, new).ok();
+            assert_eq!(swap_in(&self.options, None, from_to, new).ok(), first);
             first
         }
 
-        fn holds(&self, end: &str) -> String {
-            holds(&self.options.beside(end))
+        fn content(&self, suffix: &str) -> String {
+            content(&self.options.sibling(suffix))
         }
     }
 
     #[test]
-    fn whatever_is_called_off_the_data_of_each_life_are_found_again() {
-        let world = World::new(&[("", "old"), (".restored", "backup")]);
-        let data = |lives, new, wanted: &str| {
-            assert_eq!(world.take(lives, new), Some(Done::Ok));
-            assert_eq!(world.holds(""), wanted);
+    fn each_incarnation_survives_repeated_undo_and_cancel() {
+        let env = Fixture::new(&[("", "old"), (".restored", "backup")]);
+        let check = |from_to, new, expected: &str| {
+            assert_eq!(env.swap(from_to, new), Some(RpcReply::Ok));
+            assert_eq!(env.content(""), expected);
         };
-        data((0, 1), true, "backup");
-        // Taken back, that is called off, and taken back again.
-        data((1, 0), false, "old");
-        data((0, 1), false, "backup");
-        data((1, 0), false, "old");
-        assert_eq!(world.holds(".life-1"), "backup");
+        check((0, 1), true, "backup");
+        // Undo, cancel the undo, and undo again.
+        check((1, 0), false, "old");
+        check((0, 1), false, "backup");
+        check((1, 0), false, "old");
+        assert_eq!(env.content(".life-1"), "backup");
     }
 
     #[test]
-    fn an_exchange_goes_on_after_a_crash_between_any_two_steps() {
+    fn swap_resumes_after_a_crash_between_any_two_steps() {
         let states: [&[(&str, &str)]; 3] = [
             &[("", "old"), (".restored", "backup")],
             &[("", "old"), (".life-1", "backup")],
             &[(".life-0", "old"), (".life-1", "backup")],
         ];
         for dirs in states {
-            let world = World::new(dirs);
-            assert_eq!(world.take((0, 1), true), Some(Done::Ok), "{dirs:?}");
-            assert_eq!((world.holds(""), world.holds(".life-0")), ("backup".to_owned(), "old".to_owned()), "{dirs:?}");
+            let env = Fixture::new(dirs);
+            assert_eq!(env.swap((0, 1), true), Some(RpcReply::Ok), "{dirs:?}");
+            assert_eq!((env.content(""), env.content(".life-0")), ("backup".to_owned(), "old".to_owned()), "{dirs:?}");
         }
     }
 
     #[test]
-    fn nothing_is_taken_in_that_is_not_there_or_not_whole_and_nothing_that_is_kept_is_replaced() {
+    fn swap_refuses_missing_or_partial_data_and_never_overwrites_retained_data() {
         let old = || ("", "old");
-        assert_eq!(World::new(&[old()]).take((0, 1), true), Some(Done::Absent));
-        assert_eq!(World::new(&[old(), (".restored", "backup")]).take((1, 0), false), Some(Done::Absent));
-        let half = World::new(&[old(), (".restored", "half"), (".restored.unfinished", "")]);
-        assert_eq!((half.take((0, 1), true), half.holds("")), (Some(Done::Absent), "old".to_owned()));
-        let kept = World::new(&[old(), (".restored", "backup"), (".life-0", "older")]);
+        assert_eq!(Fixture::new(&[old()]).swap((0, 1), true), Some(RpcReply::Absent));
+        assert_eq!(Fixture::new(&[old(), (".restored", "backup")]).swap((1, 0), false), Some(RpcReply::Absent));
+        let half = Fixture::new(&[old(), (".restored", "half"), (".restored.unfinished", "")]);
+        assert_eq!((half.swap((0, 1), true), half.content("")), (Some(RpcReply::Absent), "old".to_owned()));
+        let kept = Fixture::new(&[old(), (".restored", "backup"), (".life-0", "older")]);
         assert_eq!(
-            (kept.take((0, 1), true), kept.holds(""), kept.holds(".life-0")),
+            (kept.swap((0, 1), true), kept.content(""), kept.content(".life-0")),
             (None, "old".to_owned(), "older".to_owned())
         );
     }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::Error;
 
 /// Carries the sandbox from the requester to `regent launch`.
-const VARIABLE: &str = "REGENT_SANDBOX";
+const SANDBOX_VAR: &str = "REGENT_SANDBOX";
 /// The bits of a socket type that are not flags.
 const SOCKET_TYPE: u64 = 0xf;
 
@@ -49,8 +49,8 @@ pub fn limits_writes() -> bool {
 
 /// Enters the sandbox that the environment describes, if any.
 pub(crate) fn enter_requested() -> Result<(), Error> {
-    let Ok(text) = std::env::var(VARIABLE) else { return Ok(()) };
-    serde_json::from_str::<Sandbox>(&text).map_err(|error| Error::Refused(format!("invalid {VARIABLE}: {error}")))?.enter()
+    let Ok(text) = std::env::var(SANDBOX_VAR) else { return Ok(()) };
+    serde_json::from_str::<Sandbox>(&text).map_err(|error| Error::Refused(format!("invalid {SANDBOX_VAR}: {error}")))?.enter()
 }
 
 impl Sandbox {
@@ -58,7 +58,7 @@ impl Sandbox {
     #[must_use]
     pub fn variable(&self) -> (String, String) {
         // An empty value makes the launch fail.
-        (VARIABLE.to_owned(), serde_json::to_string(self).unwrap_or_default())
+        (SANDBOX_VAR.to_owned(), serde_json::to_string(self).unwrap_or_default())
     }
 
     /// Restricts the calling thread and everything that it starts.
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_does_not_lead_a_write_out_of_the_sandbox() {
+    fn symlink_cannot_redirect_a_write_out_of_the_sandbox() {
         let (own, live) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         std::os::unix::fs::symlink(live.path(), own.path().join("link")).unwrap();
         let sandbox = Sandbox { writable: vec![own.path().to_owned()], network: Network::Open };
@@ -128,8 +128,8 @@ mod tests {
 
     #[test]
     fn each_mode_allows_only_its_own_connections() {
-        let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("live.sock");
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("live.sock");
         let (tcp, _unix) = (TcpListener::bind("127.0.0.1:0").unwrap(), UnixListener::bind(&socket).unwrap());
         let allowed = |network| {
             inside(&Sandbox { writable: Vec::new(), network }, || {

@@ -8,9 +8,9 @@
 //!
 //! A new deadline for the same epoch resumes a suspended server.
 //!
-//! Epochs only grow. After the switch has fired for an epoch, that epoch is spent: it is never armed again, because an epoch is
-//! one uninterrupted writable run. The end of a server does not disarm: whoever starts the next one may believe that the switch
-//! is armed.
+//! Epochs only increase. Once the switch has fired for an epoch, it is never armed for that epoch again, because an epoch is one
+//! uninterrupted writable run. A server exit does not disarm it, because the agent that starts the next server may rely on it
+//! being armed.
 //!
 //! Architecture invariant: between the deadline and the kill this thread allocates nothing, takes one short lock and makes two
 //! system calls; the same lock is held elsewhere only around a few assignments and non-blocking calls.
@@ -28,50 +28,48 @@ use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, 
 use crate::clock::{Clocks, to_timespec};
 use crate::error::Error;
 use crate::protocol::Expiry;
-use crate::tree::{self, Reach, Reaped};
+use crate::tree::{self, KillScope, Reaped};
 use crate::wake::Wake;
 
 pub(crate) use state::Arm;
 use state::{State, Suspension};
 
-/// This shortly before the kill the thread sleeps until that instant; before that it looks again after three quarters of what is left: a
-/// clock that runs a third faster than the thread's own would still be seen in time.
-const SHORT: Duration = Duration::from_millis(50);
+/// With at most this much time left, the thread sleeps until the kill is due. Before that it wakes after three quarters of the
+/// remaining time, so it is on time even if a lease clock runs a third faster than its own.
+const FINAL_SLEEP: Duration = Duration::from_millis(50);
 
-/// Without a namespace: passes over `/proc` that the switch makes itself, and the time between two.
-const PASSES: usize = 20;
-const BETWEEN_PASSES: Duration = Duration::from_millis(5);
+/// Without a PID namespace: how many kill passes over `/proc` the switch makes itself.
+const KILL_PASSES: usize = 20;
+const KILL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The switch, shared by its thread and the main loop.
 #[derive(Debug)]
 pub(crate) struct Switch {
-    reach: Reach,
+    scope: KillScope,
     state: Mutex<State>,
     /// On `CLOCK_BOOTTIME`: also ends the wait when the machine wakes from a suspend.
     timer: OwnedFd,
-    /// Ends the switch's wait.
+    /// Wakes the switch's thread.
     kick: Wake,
-    /// Ends the main loop's wait.
+    /// Wakes the main loop.
     main: Wake,
 }
 
-// === impl Switch ===
-
 impl Switch {
-    /// Makes it and starts its thread.
-    pub(crate) fn start(reach: Reach, main: Wake, refused: &mut Vec<String>) -> Result<Arc<Self>, Error> {
+    /// Creates the switch and starts its thread.
+    pub(crate) fn start(scope: KillScope, main: Wake, refused: &mut Vec<String>) -> Result<Arc<Self>, Error> {
         let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)
             .map_err(Error::system("create a timer"))?;
-        let switch = Arc::new(Self { reach, state: Mutex::default(), timer, kick: Wake::new()?, main });
-        let (nice, heard) = std::sync::mpsc::sync_channel(1);
-        let own = Arc::clone(&switch);
+        let switch = Arc::new(Self { scope, state: Mutex::default(), timer, kick: Wake::new()?, main });
+        let (nice_tx, nice_rx) = std::sync::mpsc::sync_channel(1);
+        let shared = Arc::clone(&switch);
         crate::thread::start("switch", move || {
-            // Of this thread only, in spite of its name: a busy machine must not delay the kill.
-            let _ = nice.send(rustix::process::setpriority_process(None, -20));
-            own.reach.rehearse();
-            own.watch();
+            // Despite its name, this call affects only this thread. A busy machine must not delay the kill.
+            let _ = nice_tx.send(rustix::process::setpriority_process(None, -20));
+            shared.scope.prefault();
+            shared.watch();
         })?;
-        if let Ok(Err(error)) = heard.recv() {
+        if let Ok(Err(error)) = nice_rx.recv() {
             refused.push(format!("a higher priority for the dead-man's switch: {error}"));
         }
         Ok(switch)
@@ -87,7 +85,7 @@ impl Switch {
             tree::signal_namespace(Signal::CONT);
         }
         drop(state);
-        // Who sleeps until an earlier instant sees the later one then.
+        // Wake the thread only for an earlier deadline. It sees a later one at its next wake-up.
         if due.is_some_and(|due| before.due().is_none_or(|old| due.is_before(old))) {
             self.kick.wake();
         }
@@ -140,17 +138,17 @@ impl Switch {
         *self.lock()
     }
 
-    /// Tells once whether it has fired since the last call.
-    pub(crate) fn take_unseen(&self) -> bool {
-        std::mem::take(&mut self.lock().unseen)
+    /// Whether the switch has fired since the last call.
+    pub(crate) fn take_fired(&self) -> bool {
+        std::mem::take(&mut self.lock().newly_fired)
     }
 
-    /// The server's process group from now on.
+    /// Sets the server's process group.
     pub(crate) fn set_group(&self, group: Option<Pid>) {
         self.lock().group = group;
     }
 
-    /// Takes one child that has ended; forgets the group in the same breath, because its number is free after that.
+    /// Reaps one exited child. Clears the process group under the same lock, because its id can be reused afterwards.
     pub(crate) fn reap(&self) -> Reaped {
         let mut state = self.lock();
         let reaped = tree::reap();
@@ -169,12 +167,12 @@ impl Switch {
     /// One pass of SIGKILL over the tree.
     pub(crate) fn kill_pass(&self) -> usize {
         let state = self.lock();
-        self.reach.kill_first(state.group);
+        self.scope.kill_fast(state.group);
         drop(state);
-        self.reach.kill_pass(None)
+        self.scope.kill_pass(None)
     }
 
-    /// The thread: waits for the earlier clock, fires, waits again; a late wake-up fires at once.
+    /// The thread's loop: waits for the deadline on the earlier clock, then fences. A late wake-up fences at once.
     fn watch(&self) {
         loop {
             let wait = {
@@ -188,7 +186,7 @@ impl Switch {
                         self.fire(state);
                         continue;
                     }
-                    Some(left) => Some(to_timespec(nap(left))),
+                    Some(left) => Some(to_timespec(sleep_time(left))),
                     None => None,
                 }
             };
@@ -205,21 +203,21 @@ impl Switch {
         self.main.wake();
     }
 
-    /// The kill. The lock is held until the first signals are out, so that nothing is started in between.
+    /// Kills the server. The lock is held until the first signals are sent, so that nothing is started in between.
     fn fire(&self, mut state: MutexGuard<'_, State>) {
-        self.reach.kill_first(state.group);
+        self.scope.kill_fast(state.group);
         let epoch = state.armed.take().map_or(0, |arm| arm.epoch);
         state.fired = state.fired.max(Some(epoch));
         state.suspension = None;
-        state.unseen = true;
+        state.newly_fired = true;
         drop(state);
         self.main.wake();
-        if self.reach == Reach::Descendants {
-            for _pass in 0..PASSES {
+        if self.scope == KillScope::Descendants {
+            for _pass in 0..KILL_PASSES {
                 if self.kill_pass() == 0 {
                     break;
                 }
-                std::thread::sleep(BETWEEN_PASSES);
+                std::thread::sleep(KILL_INTERVAL);
             }
         }
         self.main.wake();
@@ -240,9 +238,8 @@ impl Switch {
     }
 }
 
-/// How long to sleep with so much left.
-fn nap(left: Duration) -> Duration {
-    if left <= SHORT { left } else { left * 3 / 4 }
+fn sleep_time(left: Duration) -> Duration {
+    if left <= FINAL_SLEEP { left } else { left * 3 / 4 }
 }
 
 #[cfg(test)]
@@ -250,15 +247,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_runs_faster_than_the_threads_own_is_seen_in_time() {
-        let (mut left, mut looks) = (Duration::from_secs(3), 0);
+    fn deadline_on_a_faster_clock_is_noticed_in_time() {
+        let (mut left, mut wakeups) = (Duration::from_secs(3), 0);
         while left > Duration::ZERO {
-            let sleeps = nap(left);
-            // What is left is counted by a clock that runs a fifth faster.
-            assert!(left <= SHORT || sleeps * 6 / 5 < left, "{left:?}");
-            left = left.saturating_sub(sleeps * 6 / 5);
-            looks += 1;
+            let sleep = sleep_time(left);
+            // The remaining time is measured on a clock that runs a fifth faster.
+            assert!(left <= FINAL_SLEEP || sleep * 6 / 5 < left, "{left:?}");
+            left = left.saturating_sub(sleep * 6 / 5);
+            wakeups += 1;
         }
-        assert!(looks < 10, "{looks}");
+        assert!(wakeups < 10, "{wakeups}");
     }
 }

@@ -1,4 +1,4 @@
-//! The end of an output, for reports.
+//! Retains the tail of a process's output, for reports.
 
 use std::collections::VecDeque;
 
@@ -8,8 +8,6 @@ pub struct Tail {
     bytes: VecDeque<u8>,
     max: usize,
 }
-
-// === impl Tail ===
 
 impl Tail {
     /// Keeps at most `max` bytes.
@@ -21,8 +19,8 @@ impl Tail {
     /// Appends `chunk`, and drops the oldest bytes.
     pub fn push(&mut self, chunk: &[u8]) {
         let chunk = &chunk[chunk.len().saturating_sub(self.max)..];
-        let too_many = (self.bytes.len() + chunk.len()).saturating_sub(self.max);
-        self.bytes.drain(..too_many);
+        let excess = (self.bytes.len() + chunk.len()).saturating_sub(self.max);
+        self.bytes.drain(..excess);
         self.bytes.extend(chunk);
     }
 

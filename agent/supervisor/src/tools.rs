@@ -1,4 +1,4 @@
-//! Where the tools of the database image lie: beside the server's program, on PATH, or where Debian puts PostgreSQL's.
+//! Locates the database image's tools: beside the server binary, on PATH, or in Debian's PostgreSQL directories.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -6,57 +6,57 @@ use std::path::{Path, PathBuf};
 use regent_sys::fs;
 
 use crate::error::Error;
-use crate::older;
+use crate::old_binaries;
 use crate::options::Options;
 use crate::protocol::Tool;
 
 /// Searched after PATH: images often have a short one.
-const USUAL: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const FALLBACK_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Each version has its directory here, with `bin` in it.
 const DEBIAN_POSTGRES: &str = "/usr/lib/postgresql";
 
-/// What the user's scripts of the first start are run by.
+/// The shell script that runs the user's init scripts.
 pub const INIT_SCRIPTS: &str = include_str!("init_scripts.sh");
 
-/// What copies a server that gives no files away.
+/// The shell script that makes a logical copy of a server that allows no physical one.
 pub const COPY_BY_SQL: &str = include_str!("copy_by_sql.sh");
 
-/// The tool's arguments. A program for the shell is never the agent's words.
-pub(crate) fn arguments(tool: Tool, asked: &[String]) -> Vec<String> {
-    let program = match tool {
+/// The tool's arguments. Shell code is always built in, and never comes from the agent.
+pub(crate) fn arguments(tool: Tool, args: &[String]) -> Vec<String> {
+    let script = match tool {
         Tool::InitScripts => INIT_SCRIPTS,
         Tool::CopyBySql => COPY_BY_SQL,
-        _ => return asked.to_vec(),
+        _ => return args.to_vec(),
     };
-    ["-c", program, "regent"].map(str::to_owned).into_iter().chain(asked.iter().cloned()).collect()
+    ["-c", script, "regent"].map(str::to_owned).into_iter().chain(args.iter().cloned()).collect()
 }
 
-/// PATH of a tool, which may start others: where tools are looked for.
+/// The PATH for a tool, which may start other tools.
 pub(crate) fn path(options: &Options, tool: Tool) -> String {
     let dirs: Vec<String> = dirs(options, tool).iter().map(|dir| dir.display().to_string()).collect();
     dirs.join(":")
 }
 
-/// The path of the tool, in the server's world.
+/// The tool's path, as the server sees it.
 pub(crate) fn find(options: &Options, tool: Tool) -> Result<PathBuf, Error> {
     let (names, dirs) = (names(tool), dirs(options, tool));
     search(options, &dirs, names).ok_or_else(|| {
-        let places = dirs.iter().map(|dir| dir.display().to_string()).collect::<Vec<_>>().join(", ");
-        Error::Missing(format!("the tool {} is missing; looked in {places}", names.join(" or ")))
+        let searched = dirs.iter().map(|dir| dir.display().to_string()).collect::<Vec<_>>().join(", ");
+        Error::Missing(format!("the tool {} is missing; looked in {searched}", names.join(" or ")))
     })
 }
 
-/// Whether all is there that `init_scripts.sh` loads time zones with.
+/// Whether the tools exist that `init_scripts.sh` needs to load time zones.
 pub(crate) fn can_load_zones(options: &Options) -> bool {
     let dirs = dirs(options, Tool::InitScripts);
     let needed: [&[&str]; 3] = [&["bash"], names(Tool::MariadbClient), &["mariadb-tzinfo-to-sql", "mysql_tzinfo_to_sql"]];
     needed.iter().all(|names| search(options, &dirs, names).is_some())
 }
 
-/// Where tools are looked for, in order.
+/// The directories to search for a tool, in order.
 fn dirs(options: &Options, tool: Tool) -> Vec<PathBuf> {
-    let mut dirs: Vec<PathBuf> = older::tools(options, tool).into_iter().collect();
+    let mut dirs: Vec<PathBuf> = old_binaries::tool_dir(options, tool).into_iter().collect();
     let program = Path::new(options.command.first().map_or("", String::as_str));
     let server = if program.is_absolute() {
         Some(program.to_path_buf())
@@ -96,20 +96,20 @@ fn names(tool: Tool) -> &'static [&'static str] {
 
 fn path_dirs() -> Vec<PathBuf> {
     let path = std::env::var("PATH").unwrap_or_default();
-    path.split(':').chain(USUAL.split(':')).filter(|dir| dir.starts_with('/')).map(PathBuf::from).collect()
+    path.split(':').chain(FALLBACK_PATH.split(':')).filter(|dir| dir.starts_with('/')).map(PathBuf::from).collect()
 }
 
 /// The newest version first.
 fn debian_dirs(options: &Options) -> Vec<PathBuf> {
-    let Ok(entries) = fs::read_dir(options.outside(Path::new(DEBIAN_POSTGRES))) else { return Vec::new() };
+    let Ok(entries) = fs::read_dir(options.host_path(Path::new(DEBIAN_POSTGRES))) else { return Vec::new() };
     let mut versions: Vec<u32> = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).collect();
     versions.sort_unstable_by(|one, other| other.cmp(one));
     versions.into_iter().map(|version| Path::new(DEBIAN_POSTGRES).join(version.to_string()).join("bin")).collect()
 }
 
 fn search(options: &Options, dirs: &[PathBuf], names: &[&str]) -> Option<PathBuf> {
-    let is_program = |path: &PathBuf| {
-        fs::metadata(options.outside(path)).is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
+    let is_executable = |path: &PathBuf| {
+        fs::metadata(options.host_path(path)).is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
     };
-    names.iter().flat_map(|name| dirs.iter().map(move |dir| dir.join(name))).find(is_program)
+    names.iter().flat_map(|name| dirs.iter().map(move |dir| dir.join(name))).find(is_executable)
 }

@@ -1,69 +1,66 @@
-//! The process tree of server and jobs: how it is killed, how it is seen to be empty.
+//! Kills the process tree of the server and its jobs, and detects when it is empty.
 //!
 //! ```text
 //!   PID 1 of a namespace or container     kill(-1): one atomic call, nothing escapes it
-//!   child subreaper (all else failed)     the server's process group, then pass after pass over /proc
+//!   child subreaper (fallback)            the server's process group, then repeated passes over /proc
 //! ```
 //!
-//! Every process of the tree that loses its parent becomes our child, in both cases: the tree is empty when `wait` says that
-//! we have no child.
+//! In both cases every orphan becomes the supervisor's child, so the tree is empty when `wait` reports no children.
 
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, WaitOptions, WaitStatus};
 
 use crate::proc_fs;
 
-/// How far our signals reach.
+/// Which processes the supervisor can kill with one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reach {
-    /// We are PID 1: one call kills everything else.
+pub(crate) enum KillScope {
+    /// The supervisor is PID 1, so one call kills all other processes.
     Namespace,
-    /// Descendants must be looked for.
+    /// Descendants must be found through `/proc`.
     Descendants,
 }
 
-/// What one look at the children showed.
+/// The result of one non-blocking `wait`.
 #[derive(Debug)]
 pub(crate) enum Reaped {
-    /// This one has ended and is gone now.
+    /// This child has exited and was reaped.
     Child(Pid, WaitStatus),
     /// A stopped child has received SIGCONT.
     Continued,
-    /// Children are left, none has ended.
+    /// Children remain, and none has exited.
     Alive,
     /// No child is left: the tree is empty.
     Empty,
 }
 
-// === impl Reach ===
-
-impl Reach {
-    /// SIGKILL for everything that can be killed without a look at `/proc`: allocates nothing. `group` is the server's process
-    /// group, if it runs.
-    pub(crate) fn kill_first(self, group: Option<Pid>) {
-        // A failure means that there was nobody to kill; who is left is found by `wait`, not by this.
+impl KillScope {
+    /// Sends SIGKILL to all processes that need no scan of `/proc`, without allocating. `group` is the running server's process
+    /// group.
+    pub(crate) fn kill_fast(self, group: Option<Pid>) {
+        // A failure means that there was no process to kill. `wait` detects any survivors.
         let _ = match (self, group) {
-            // The group of PID 1 is spelt -1, and that means "all but PID 1 and the caller".
+            // Process group 1 is passed as -1, which means "all but PID 1 and the caller".
             (Self::Namespace, _) => rustix::process::kill_process_group(Pid::INIT, Signal::KILL),
             (Self::Descendants, Some(group)) => rustix::process::kill_process_group(group, Signal::KILL),
             (Self::Descendants, None) => Ok(()),
         };
     }
 
-    /// One more pass of SIGKILL. Returns how many processes it found that had not ended.
+    /// Runs one pass of SIGKILL. Returns the number of live processes found.
     pub(crate) fn kill_pass(self, group: Option<Pid>) -> usize {
-        self.kill_first(group);
+        self.kill_fast(group);
         match self {
             Self::Namespace => 0,
             Self::Descendants => {
                 let own = rustix::process::getpid();
-                proc_fs::descendants(own).into_iter().filter(|seen| !seen.zombie && kill_seen(*seen)).count()
+                proc_fs::descendants(own).into_iter().filter(|found| !found.zombie && kill_observed(*found)).count()
             }
         }
     }
 
-    /// Walks the path of [`Reach::kill_first`] without effect, so that its pages are in memory.
-    pub(crate) fn rehearse(self) {
+    /// Runs the code path of [`KillScope::kill_fast`] without effect, so that its pages are in memory.
+    pub(crate) fn prefault(self) {
         let _ = rustix::process::test_kill_process_group(Pid::INIT);
     }
 }
@@ -76,30 +73,30 @@ pub(crate) fn signal_namespace(signal: Signal) {
     }
 }
 
-/// SIGKILL for a tool beside a running server: its process group, and those that left the group but carry its mark in their
-/// environment. Returns whether somebody was left to kill.
-pub(crate) fn kill_marked(group: Pid, mark: &str) -> bool {
+/// Kills a tool while the server runs: its process group, and processes that left the group but have its marker in their
+/// environment. Returns whether any process remained.
+pub(crate) fn kill_marked(group: Pid, marker: &str) -> bool {
     let in_group = rustix::process::kill_process_group(group, Signal::KILL).is_ok();
-    if !proc_fs::is_ours() {
+    if !proc_fs::is_own_namespace() {
         return in_group;
     }
     let own = rustix::process::getpid();
-    let seen = proc_fs::descendants(own).into_iter().filter(|seen| !seen.zombie && proc_fs::has_env(seen.pid, mark));
-    let escaped = seen.filter(|seen| kill_seen(*seen)).count();
+    let found = proc_fs::descendants(own).into_iter().filter(|found| !found.zombie && proc_fs::has_env(found.pid, marker));
+    let escaped = found.filter(|found| kill_observed(*found)).count();
     in_group || escaped > 0
 }
 
-/// SIGKILL for a process that was seen in `/proc`, unless its number belongs to another one by now.
-pub(crate) fn kill_seen(seen: proc_fs::ObservedProcess) -> bool {
-    let Ok(pidfd) = rustix::process::pidfd_open(seen.pid, PidfdFlags::empty()) else { return false };
-    let again = proc_fs::see(seen.pid.as_raw_nonzero().get());
+/// Kills a process that was found in `/proc`, unless its pid has been reused.
+pub(crate) fn kill_observed(process: proc_fs::ObservedProcess) -> bool {
+    let Ok(pidfd) = rustix::process::pidfd_open(process.pid, PidfdFlags::empty()) else { return false };
+    let current = proc_fs::observe(process.pid.as_raw_nonzero().get());
     let own = rustix::process::getpid().as_raw_nonzero().get();
-    // An orphan has become our child meanwhile.
-    let same = again.is_some_and(|now| now.parent == seen.parent || now.parent == own);
+    // An orphan has been reparented to the supervisor meanwhile.
+    let same = current.is_some_and(|now| now.parent == process.parent || now.parent == own);
     same && rustix::process::pidfd_send_signal(&pidfd, Signal::KILL).is_ok()
 }
 
-/// Takes one child that has ended.
+/// Reaps one exited child.
 pub(crate) fn reap() -> Reaped {
     loop {
         match rustix::process::wait(WaitOptions::NOHANG | WaitOptions::CONTINUED) {

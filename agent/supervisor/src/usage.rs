@@ -12,7 +12,7 @@ use crate::clock::Clocks;
 use crate::error::Error;
 use crate::link::Ticket;
 use crate::proc_fs;
-use crate::protocol::{Done, Usage};
+use crate::protocol::{RpcReply, Usage};
 use crate::wake::Wake;
 
 /// `/proc` counts in `USER_HZ`, which is 100 regardless of the kernel's tick.
@@ -21,16 +21,16 @@ const MS_PER_TICK: u64 = 10;
 #[derive(Debug)]
 pub(crate) struct Meter {
     requests: SyncSender<Ticket>,
-    results: Receiver<(Ticket, Result<Done, Error>)>,
+    results: Receiver<(Ticket, Result<RpcReply, Error>)>,
 }
 
 impl Meter {
     pub(crate) fn start(main: Wake) -> Result<Self, Error> {
-        let (requests, waiting) = sync_channel(1);
+        let (requests, queue) = sync_channel(1);
         let (send, results) = sync_channel(1);
         crate::thread::start("usage", move || {
-            for ticket in waiting {
-                let result = measure().map(Done::Usage).ok_or_else(|| Error::Refused("cannot read /proc".to_owned()));
+            for ticket in queue {
+                let result = measure().map(RpcReply::Usage).ok_or_else(|| Error::Refused("cannot read /proc".to_owned()));
                 let _ = send.send((ticket, result));
                 main.wake();
             }
@@ -38,11 +38,11 @@ impl Meter {
         Ok(Self { requests, results })
     }
 
-    pub(crate) fn ask(&self, ticket: Ticket) -> Result<(), Error> {
+    pub(crate) fn request(&self, ticket: Ticket) -> Result<(), Error> {
         self.requests.try_send(ticket).map_err(|_| Error::Refused("an earlier measurement is still running".to_owned()))
     }
 
-    pub(crate) fn result(&self) -> Option<(Ticket, Result<Done, Error>)> {
+    pub(crate) fn result(&self) -> Option<(Ticket, Result<RpcReply, Error>)> {
         self.results.try_recv().ok()
     }
 }

@@ -11,15 +11,13 @@ use crate::error::Error;
 #[derive(Clone, Debug)]
 pub(crate) struct Wake(Arc<OwnedFd>);
 
-// === impl Wake ===
-
 impl Wake {
     pub(crate) fn new() -> Result<Self, Error> {
         let fd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).map_err(Error::system("create an eventfd"))?;
         Ok(Self(Arc::new(fd)))
     }
 
-    /// Makes the descriptor readable. Its only failure is a counter at its maximum: it is readable then.
+    /// Makes the descriptor readable. The write fails only if the counter is at its maximum, when it is readable anyway.
     pub(crate) fn wake(&self) {
         let _ = rustix::io::write(&*self.0, &1_u64.to_ne_bytes());
     }

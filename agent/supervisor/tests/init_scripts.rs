@@ -1,4 +1,4 @@
-//! The program that runs the scripts of a first start, with a client that only notes what it is given.
+//! Tests the init script runner, with fake clients that record their input.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -9,30 +9,30 @@ use std::process::{Command, Output};
 
 use regent_supervisor::INIT_SCRIPTS;
 
-fn program(dir: &Path, name: &str, text: &str) {
+fn fake_binary(dir: &Path, name: &str, text: &str) {
     let path = dir.join(name);
     fs::write(&path, format!("#!/bin/bash\n{text}\n")).expect("write a program");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("set its mode");
 }
 
-/// Runs these scripts for `engine`, by an environment as poor as the images'. With all that its clients were told.
+/// Runs the scripts for `engine` in an environment as minimal as the images'. Also returns all input that the clients received.
 fn run(engine: &str, scripts: &[(&str, &str)]) -> (Output, String) {
     let dir = tempfile::tempdir().expect("a directory");
-    let (bin, folder, told) = (dir.path().join("bin"), dir.path().join("scripts"), dir.path().join("told"));
-    fs::create_dir(&bin).and_then(|()| fs::create_dir(&folder)).expect("make folders");
+    let (bin, script_dir, sql) = (dir.path().join("bin"), dir.path().join("scripts"), dir.path().join("told"));
+    fs::create_dir(&bin).and_then(|()| fs::create_dir(&script_dir)).expect("make folders");
     for client in ["mysql", "mariadb", "psql"] {
-        let note = format!("if [[ $* = *' -f '* ]]; then cat \"${{@: -1}}\"; else cat; fi >>{}", told.display());
-        program(&bin, client, &note);
+        let recorder = format!("if [[ $* = *' -f '* ]]; then cat \"${{@: -1}}\"; else cat; fi >>{}", sql.display());
+        fake_binary(&bin, client, &recorder);
     }
     for (tool, file) in [("bunzip2", "$2"), ("gunzip", "$2"), ("xzcat", "$1"), ("zstd", "$2")] {
-        program(&bin, tool, &format!("printf '%s: ' {tool}; cat \"{file}\""));
+        fake_binary(&bin, tool, &format!("printf '%s: ' {tool}; cat \"{file}\""));
     }
     for (name, text) in scripts {
-        fs::write(folder.join(name), text).expect("write a script");
+        fs::write(script_dir.join(name), text).expect("write a script");
     }
     let output = Command::new("bash")
         .args(["-c", INIT_SCRIPTS, "regent", engine])
-        .args([folder.as_os_str(), "".as_ref()])
+        .args([script_dir.as_os_str(), "".as_ref()])
         .env_clear()
         .env("PATH", format!("{}:/usr/bin:/bin", bin.display()))
         .envs([
@@ -43,12 +43,12 @@ fn run(engine: &str, scripts: &[(&str, &str)]) -> (Output, String) {
         ])
         .output()
         .expect("run bash");
-    (output, fs::read_to_string(told).unwrap_or_default())
+    (output, fs::read_to_string(sql).unwrap_or_default())
 }
 
 #[test]
-fn scripts_find_what_the_images_give_them() {
-    let read_in = r#"
+fn scripts_get_the_helpers_of_the_official_images() {
+    let sourced = r#"
         if [ "$NOBODY_SET_IT" ]; then exit 3; fi
         "${mysql[@]}" <<<"by the array"; "${psql[@]}" <<<"by the other"
         docker_process_sql --dont-use-mysql-root-password <<<"by the function"
@@ -58,7 +58,7 @@ fn scripts_find_what_the_images_give_them() {
     "#;
     let scripts = [
         ("10.sql", "plain\n"),
-        ("20-read-in.sh", read_in),
+        ("20-read-in.sh", sourced),
         ("30.sql.bz2", "packed\n"),
         ("31.sql.gz", "packed\n"),
         ("32.sql.xz", "packed\n"),
@@ -66,30 +66,30 @@ fn scripts_find_what_the_images_give_them() {
         ("README", "nothing to run"),
     ];
     for engine in ["mysql", "mariadb", "postgres"] {
-        let (output, told) = run(engine, &scripts);
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{engine}: {said}");
-        for words in ["plain", "by the array", "by the other", "by the function", r"it\'s"] {
-            assert!(told.contains(words), "{engine}: {words} in {told}");
+        let (output, sql) = run(engine, &scripts);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{engine}: {stderr}");
+        for expected in ["plain", "by the array", "by the other", "by the function", r"it\'s"] {
+            assert!(sql.contains(expected), "{engine}: {expected} in {sql}");
         }
         for tool in ["bunzip2", "gunzip", "xzcat", "zstd"] {
-            assert!(told.contains(&format!("{tool}: packed")), "{engine}: {tool} in {told}");
+            assert!(sql.contains(&format!("{tool}: packed")), "{engine}: {tool} in {sql}");
         }
-        assert!(said.contains("C.UTF-8 a default") && said.contains("not a script"), "{engine}: {said}");
+        assert!(stderr.contains("C.UTF-8 a default") && stderr.contains("not a script"), "{engine}: {stderr}");
     }
 }
 
 #[test]
-fn a_script_that_fails_is_named_with_what_an_editor_hides() {
+fn failing_script_is_named_with_its_invisible_cause() {
     let cases = [
         ("if true; then\r\n  false\r\nfi\r\n", "CRLF"),
         ("\u{feff}#!/bin/bash\nfalse\n", "BOM"),
         ("exit 0\n", "make it executable"),
     ];
-    for (text, words) in cases {
-        let (output, told) = run("mysql", &[("10-first.sh", text), ("20.sql", "later\n")]);
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && !told.contains("later"), "{words}: {told}");
-        assert!(said.contains("10-first.sh") && said.contains(words), "{words}: {said}");
+    for (text, expected) in cases {
+        let (output, sql) = run("mysql", &[("10-first.sh", text), ("20.sql", "later\n")]);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && !sql.contains("later"), "{expected}: {sql}");
+        assert!(stderr.contains("10-first.sh") && stderr.contains(expected), "{expected}: {stderr}");
     }
 }

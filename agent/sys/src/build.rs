@@ -2,7 +2,6 @@
 
 use std::sync::OnceLock;
 
-/// The version of Regent.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 static COMMIT: OnceLock<&str> = OnceLock::new();
@@ -18,7 +17,7 @@ pub fn commit() -> &'static str {
     COMMIT.get().copied().unwrap_or("unknown")
 }
 
-/// Whether the binary of process `pid` was replaced or removed since its start. False if `/proc` does not tell.
+/// Whether the binary of process `pid` was replaced or removed since its start. False if `/proc` cannot be read.
 #[must_use]
 pub fn is_replaced(pid: u32) -> bool {
     crate::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))

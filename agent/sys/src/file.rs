@@ -16,7 +16,7 @@ pub fn write_private(path: &Path, contents: impl AsRef<[u8]>) -> io::Result<()> 
     replace(path, PRIVATE, |file| file.write_all(contents.as_ref()))
 }
 
-/// Replaces `path` by a file for another user's process. It does not wait for the disk.
+/// Replaces `path` by a file for another user's process, without `fsync`.
 pub fn write_shared(path: &Path, contents: impl AsRef<[u8]>) -> io::Result<()> {
     let partial = with_suffix(path, ".part");
     create_shared(&partial)?.write_all(contents.as_ref())?;
@@ -39,8 +39,8 @@ pub fn replace(path: &Path, mode: u32, fill: impl FnOnce(&mut File) -> io::Resul
 pub fn create_shared(path: &Path) -> io::Result<File> {
     let file = create(path, PRIVATE)?;
     // Where two users exchange files, the directory's mode keeps others out, and the file may not get their common group.
-    let is_exchanged = fs::metadata(path.with_file_name("."))?.permissions().mode() & 0o020 != 0;
-    file.set_permissions(Permissions::from_mode(if is_exchanged { 0o664 } else { 0o660 }))?;
+    let is_group_writable = fs::metadata(path.with_file_name("."))?.permissions().mode() & 0o020 != 0;
+    file.set_permissions(Permissions::from_mode(if is_group_writable { 0o664 } else { 0o660 }))?;
     Ok(file)
 }
 

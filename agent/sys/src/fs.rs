@@ -4,12 +4,12 @@
 //! the handle, so a concurrent rename changes nothing. In a directory that another user can write:
 //!
 //! * A symbolic link must lead to that user's own files. A `pg_wal` on another disk does, and `/etc/shadow` does not.
-//! * A hard link to somebody else's private file is refused.
+//! * A hard link to another user's private file is refused.
 //! * A FIFO or device in place of a file is refused before it is opened.
 //!
-//! A path that is read from such a user's file is as dangerous as a link, and must pass [`named_in`].
+//! A path that is read from such a user's file is as dangerous as a link, and must pass [`resolve_untrusted`].
 //!
-//! Other users get the behaviour of `std::fs`, because the kernel checks their rights. [`metadata`] is not guarded: it opens
+//! Other users get the behaviour of `std::fs`, because the kernel checks their permissions. [`metadata`] is not guarded: it opens
 //! nothing. The `clippy.toml` of this crate forbids the unguarded functions in every crate that links to it.
 
 #![allow(clippy::disallowed_methods, reason = "this module wraps them")]
@@ -33,7 +33,7 @@ pub use open::{OpenOptions, copy, create, open, read, read_to_string, write};
 pub use resolve::{Pinned, pin};
 use resolve::{pin_link, pin_name};
 use rustix::fs::{CWD, Gid, RenameFlags, Uid};
-pub use trust::{named_in, normalize};
+pub use trust::{normalize, resolve_untrusted};
 
 /// An entry of [`read_dir`].
 #[derive(Debug)]
@@ -48,7 +48,6 @@ impl DirEntry {
         self.path.clone()
     }
 
-    /// The last component of the path.
     pub fn file_name(&self) -> OsString {
         self.inner.file_name()
     }
@@ -89,7 +88,7 @@ pub fn canonicalize(path: impl AsRef<Path>) -> io::Result<PathBuf> {
     pin(path)?.real_path()
 }
 
-/// See [`std::fs::read_link`]. Pass the result to [`named_in`] before you open it.
+/// See [`std::fs::read_link`]. Pass the result to [`resolve_untrusted`] before you open it.
 pub fn read_link(path: impl AsRef<Path>) -> io::Result<PathBuf> {
     std::fs::read_link(pin_name(path.as_ref())?)
 }
@@ -148,7 +147,7 @@ pub fn hard_link(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()>
     std::fs::hard_link(pin_name(from.as_ref())?, pin_name(to.as_ref())?)
 }
 
-/// Creates a symbolic link as the owner of its directory, who could move a link of root's to a place where it is trusted.
+/// Creates a symlink as the owner of its directory. That user could move a root-owned link to a place where it is trusted.
 pub fn symlink(target: impl AsRef<Path>, link: impl AsRef<Path>) -> io::Result<()> {
     let (target, link) = (target.as_ref(), pin_name(link.as_ref())?);
     as_owner_of(&metadata(link.as_ref().with_file_name("."))?, || std::os::unix::fs::symlink(target, &link))?

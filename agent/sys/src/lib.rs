@@ -9,6 +9,6 @@ pub mod file;
 pub mod fs;
 pub mod port;
 
-// Only `regentctl` runs elsewhere.
+// Only `regentctl` runs on other operating systems.
 #[cfg(not(target_os = "linux"))]
 use std::fs;

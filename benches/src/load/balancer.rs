@@ -1,4 +1,4 @@
-//! HAProxy in the router's place, set up as its users do: it leads to whoever answers `GET /primary`.
+//! HAProxy as an alternative to the router, in its usual setup: it routes to the member whose `/primary` check passes.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -7,21 +7,19 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context as _, Result};
 use regent_chaos::cluster::Cluster;
 
-use crate::peer::ports;
+use crate::peer::free_ports;
 
 /// A running HAProxy.
 pub(super) struct Balancer {
     /// Where clients reach it, on 127.0.0.1.
     pub(super) port: u16,
-    running: Child,
+    child: Child,
 }
 
-// === impl Balancer ===
-
 impl Balancer {
-    /// Starts it before a cluster, with as many threads as there are processors: its default.
+    /// Starts HAProxy in front of a cluster, with its default of one thread per CPU.
     pub(super) fn start(cluster: &Cluster) -> Result<Self> {
-        let port = ports(1)?[0];
+        let port = free_ports(1)?[0];
         let mut text =
             "global\n    maxconn 4000\ndefaults\n    mode tcp\n    timeout connect 4s\n    timeout check 5s\n".to_owned();
         text.push_str("    timeout client 30m\n    timeout server 30m\n");
@@ -31,24 +29,23 @@ impl Balancer {
         for member in cluster.databases() {
             writeln!(text, "    server {} {} check port {}", member.name, member.database_address(), member.ports.api)?;
         }
-        let file = cluster.base().join("haproxy.cfg");
+        let file = cluster.base_dir().join("haproxy.cfg");
         fs::write(&file, text).with_context(|| format!("write {}", file.display()))?;
-        let log = fs::File::create(cluster.base().join("logs/haproxy.log")).context("make HAProxy's log")?;
+        let log = fs::File::create(cluster.base_dir().join("logs/haproxy.log")).context("make HAProxy's log")?;
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "setsid", "haproxy", "-db", "-f"]).arg(&file);
         command.stdin(Stdio::null()).stdout(log.try_clone().context("open HAProxy's log")?).stderr(log);
-        Ok(Self { port, running: command.spawn().context("start HAProxy")? })
+        Ok(Self { port, child: command.spawn().context("start HAProxy")? })
     }
 
-    /// Its process.
     pub(super) fn pid(&self) -> i32 {
-        i32::try_from(self.running.id()).unwrap_or_default()
+        i32::try_from(self.child.id()).unwrap_or_default()
     }
 }
 
 impl Drop for Balancer {
     fn drop(&mut self) {
-        if let Err(error) = self.running.kill().and_then(|()| self.running.wait()) {
+        if let Err(error) = self.child.kill().and_then(|()| self.child.wait()) {
             eprintln!("regent-bench: end HAProxy: {error}");
         }
     }

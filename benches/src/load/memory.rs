@@ -1,26 +1,33 @@
-//! A mount namespace of our own, so that volumes in memory are gone with this process, however it ends.
+//! A private mount namespace, so that tmpfs volumes disappear with this process, however it exits.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-/// Set for the program once it is inside.
-const INSIDE: &str = "REGENT_BENCH_INSIDE";
-/// What six servers and their logs may take, MiB.
-const NEEDED: u64 = 8 * 1024;
+/// Set when the process runs inside the namespace.
+const IN_NAMESPACE_VAR: &str = "REGENT_BENCH_INSIDE";
+/// Memory for six servers and their logs.
+const REQUIRED_MIB: u64 = 8 * 1024;
 
-/// Starts this program again in a mount namespace of its own; returns only there.
-pub(super) fn enter() -> Result<()> {
-    if std::env::var_os(INSIDE).is_some() {
+/// Re-executes this binary in a new mount namespace. Returns `Ok` only inside it.
+pub(super) fn enter_namespace() -> Result<()> {
+    if std::env::var_os(IN_NAMESPACE_VAR).is_some() {
         return Ok(());
     }
     ensure!(rustix::process::getuid().is_root(), "volumes in memory need root: leave `--disks memory` out, or run as root");
     let free = available_mib().unwrap_or_default();
-    ensure!(free >= NEEDED, "volumes in memory need {NEEDED} MiB, and {free} are available: leave `--disks memory` out");
+    ensure!(
+        free >= REQUIRED_MIB,
+        "volumes in memory need {REQUIRED_MIB} MiB, and {free} are available: leave `--disks memory` out"
+    );
     let program = std::env::current_exe().context("find this program")?;
     let mut command = Command::new("unshare");
-    command.args(["--mount", "--propagation", "private"]).arg(program).args(std::env::args_os().skip(1)).env(INSIDE, "1");
+    command
+        .args(["--mount", "--propagation", "private"])
+        .arg(program)
+        .args(std::env::args_os().skip(1))
+        .env(IN_NAMESPACE_VAR, "1");
     let error = command.exec();
     bail!("start in a mount namespace by `unshare`: {error}")
 }

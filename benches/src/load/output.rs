@@ -1,43 +1,41 @@
-//! What the benchmarks print.
+//! Parses the output of sysbench and pgbench.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
-/// The figures of one run.
+/// The metrics of one run.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Output {
     /// Transactions that were committed.
     pub(super) transactions: u64,
-    /// The same, a second.
+    /// Transactions per second.
     pub(super) tps: f64,
-    /// Mean time of one, ms.
+    /// Mean latency.
     pub(super) mean_ms: f64,
-    /// 95 of 100 took no longer, ms; sysbench only.
+    /// 95th percentile latency. Only for sysbench.
     pub(super) p95_ms: Option<f64>,
 }
 
-// === impl Output ===
-
 impl Output {
-    /// For how long its clock has run.
-    pub(super) fn length(self) -> Duration {
+    /// The run's duration by the benchmark's own clock.
+    pub(super) fn duration(self) -> Duration {
         Duration::from_secs_f64(self.transactions as f64 / self.tps)
     }
 }
 
-/// Reads what `sysbench … run` has printed.
+/// Parses the output of `sysbench … run`.
 pub(super) fn sysbench(text: &str) -> Result<Output> {
-    let done = after(text, "transactions:")?;
-    let tps = done.split_once('(').and_then(|(_, rest)| first(rest)).context("find the transactions a second")?;
-    let transactions = first(done).context("find the number of transactions")? as u64;
-    let mean_ms = first(after(text, "avg:")?).context("find the mean latency")?;
-    Ok(Output { transactions, tps, mean_ms, p95_ms: first(after(text, "95th percentile:")?) })
+    let line = field(text, "transactions:")?;
+    let tps = line.split_once('(').and_then(|(_, rest)| leading_number(rest)).context("find the transactions a second")?;
+    let transactions = leading_number(line).context("find the number of transactions")? as u64;
+    let mean_ms = leading_number(field(text, "avg:")?).context("find the mean latency")?;
+    Ok(Output { transactions, tps, mean_ms, p95_ms: leading_number(field(text, "95th percentile:")?) })
 }
 
-/// Reads what `pgbench` has printed.
+/// Parses the output of `pgbench`.
 pub(super) fn pgbench(text: &str) -> Result<Output> {
-    let number = |name: &str| first(after(text, name)?).with_context(|| format!("find a number after '{name}'"));
+    let number = |name: &str| leading_number(field(text, name)?).with_context(|| format!("find a number after '{name}'"));
     Ok(Output {
         transactions: number("number of transactions actually processed:")? as u64,
         tps: number("tps =")?,
@@ -47,13 +45,12 @@ pub(super) fn pgbench(text: &str) -> Result<Output> {
 }
 
 /// The rest of the first line that begins with this name.
-fn after<'a>(text: &'a str, name: &str) -> Result<&'a str> {
+fn field<'a>(text: &'a str, name: &str) -> Result<&'a str> {
     let found = text.lines().find_map(|line| line.trim_start().strip_prefix(name));
     found.with_context(|| format!("find '{name}' in what the benchmark printed:\n{text}"))
 }
 
-/// The number that a text begins with.
-fn first(text: &str) -> Option<f64> {
+fn leading_number(text: &str) -> Option<f64> {
     text.split_whitespace().next()?.trim_end_matches(|letter: char| !letter.is_ascii_digit()).parse().ok()
 }
 
@@ -102,7 +99,7 @@ tps = 750.387173 (without initial connection time)
 ";
 
     #[test]
-    fn what_the_benchmarks_print_is_read() {
+    fn parses_sysbench_and_pgbench_output() {
         let expected = Output { transactions: 714, tps: 351.0, mean_ms: 22.63, p95_ms: Some(64.47) };
         assert_eq!(sysbench(SYSBENCH).expect("read"), expected);
         let expected = Output { transactions: 1472, tps: 750.387_173, mean_ms: 10.661, p95_ms: None };
@@ -110,7 +107,7 @@ tps = 750.387173 (without initial connection time)
     }
 
     #[test]
-    fn what_is_no_result_is_shown_whole() {
+    fn parse_error_includes_full_output() {
         let error = pgbench("pgbench: error: connection refused").expect_err("no result");
         assert!(format!("{error:#}").contains("connection refused"));
     }

@@ -1,11 +1,11 @@
-//! Two runs that are compared: one after the other, or in turns.
+//! Two runs that are compared, either sequential or interleaved in time slices.
 //!
 //! ```text
-//!   whole     AAAAAAAAAAAA..BBBBBBBBBBBB.        . the replicas apply what is left
-//!   in turns  AA.BB.AA.BB.AA.BB.AA.BB.AA.BB.
+//!   sequential   AAAAAAAAAAAA..BBBBBBBBBBBB.        . the replicas catch up
+//!   interleaved  AA.BB.AA.BB.AA.BB.AA.BB.AA.BB.
 //! ```
 //!
-//! The speed of a shared machine changes by a fifth from one second to the next. In short turns that meets both alike.
+//! The speed of a shared machine varies by 20 % from second to second. With short slices this affects both sides equally.
 
 use std::time::{Duration, Instant};
 
@@ -13,61 +13,59 @@ use anyhow::{Context as _, Result};
 use tokio::time::sleep;
 
 use super::LoadOptions;
-use super::figures::Run;
-use super::marks::Marks;
-use super::running::{Running, Turns};
-use super::sides::{Side, Stage};
-use super::tool::{Tool, Work};
+use super::markers::Markers;
+use super::process::{BenchProcess, TimeSlices};
+use super::results::Run;
+use super::sides::{LoadTestbed, Side};
+use super::tool::{Tool, WorkloadKind};
 
-/// Before a whole run: what the last one left to write is not the next one's.
+/// Before a sequential run, so that the previous run's pending writes do not slow it.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// What both sides of a pair do.
+/// The parameters that both sides of a pair share.
 #[derive(Clone, Copy)]
-pub(super) struct Game<'a> {
+pub(super) struct PairBench<'a> {
     pub(super) options: &'a LoadOptions,
-    pub(super) stage: &'a Stage,
+    pub(super) testbed: &'a LoadTestbed,
     pub(super) tool: &'a Tool,
-    pub(super) work: Work,
+    pub(super) work: WorkloadKind,
     pub(super) clients: u32,
 }
 
 /// One side, in the middle of its run.
-struct Player<'a> {
+struct SideState<'a> {
     side: &'a Side,
-    marks: Marks,
-    running: Option<Running>,
-    turns: Turns,
-    /// For how long its replicas were waited for.
-    behind: Duration,
-    /// Processor time of its proxy before the run.
+    markers: Markers,
+    process: Option<BenchProcess>,
+    slices: TimeSlices,
+    /// Time spent waiting for its replicas.
+    catch_up: Duration,
+    /// Its proxy's CPU time before the run.
     proxy_before: Option<Duration>,
     run: Option<Run>,
 }
 
-// === impl Game ===
-
-impl Game<'_> {
-    /// The run of each of `sides`, by its name; the first one begins.
-    pub(super) async fn play(self, sides: &[Side]) -> Result<Vec<(&'static str, Run)>> {
-        let mut players = Vec::new();
+impl PairBench<'_> {
+    /// Runs all `sides`, starting with the first. Returns each side's name and result.
+    pub(super) async fn run(self, sides: &[Side]) -> Result<Vec<(&'static str, Run)>> {
+        let mut states = Vec::new();
         for side in sides {
-            let marks = self.stage.marks(side).await?;
-            let (turns, behind) = Default::default();
-            players.push(Player { side, marks, running: None, turns, behind, proxy_before: None, run: None });
+            let markers = self.testbed.markers(side).await?;
+            let (slices, catch_up) = Default::default();
+            states.push(SideState { side, markers, process: None, slices, catch_up, proxy_before: None, run: None });
         }
-        while players.iter().any(|player| player.run.is_none()) {
-            for player in players.iter_mut().filter(|player| player.run.is_none()) {
-                let (work, clients, name) = (self.work.name(), self.clients, player.side.name);
-                player.run = self.turn(player).await.with_context(|| format!("{work} of {clients} clients on {name}"))?;
+        while states.iter().any(|state| state.run.is_none()) {
+            for state in states.iter_mut().filter(|state| state.run.is_none()) {
+                let (work, clients, name) = (self.work.name(), self.clients, state.side.name);
+                state.run = self.run_slice(state).await.with_context(|| format!("{work} of {clients} clients on {name}"))?;
             }
         }
-        Ok(players.into_iter().filter_map(|player| Some((player.side.name, player.run?))).collect())
+        Ok(states.into_iter().filter_map(|state| Some((state.side.name, state.run?))).collect())
     }
 
-    /// One turn, until the replicas have applied it; the run, if that was its last.
-    async fn turn(self, player: &mut Player<'_>) -> Result<Option<Run>> {
-        let (length, seconds) = match self.turn_length(player.side) {
+    /// Runs one time slice and waits until the replicas have applied it. Returns the result after the last slice.
+    async fn run_slice(self, state: &mut SideState<'_>) -> Result<Option<Run>> {
+        let (length, seconds) = match self.slice_length(state.side) {
             Some(length) => (length, 2 * self.options.seconds),
             None => {
                 sleep(PAUSE).await;
@@ -75,36 +73,36 @@ impl Game<'_> {
             }
         };
         if self.options.apply_after {
-            player.marks.hold().await?;
+            state.markers.pause_apply().await?;
         }
-        let began = Instant::now();
-        let running = match &mut player.running {
-            Some(running) => running,
+        let started = Instant::now();
+        let process = match &mut state.process {
+            Some(process) => process,
             none => {
-                player.proxy_before = player.side.proxy_time()?;
-                none.insert(self.tool.start(player.side, self.work, self.clients, seconds)?)
+                state.proxy_before = state.side.proxy_time()?;
+                none.insert(self.tool.start(state.side, self.work, self.clients, seconds)?)
             }
         };
-        let printed = running.turn(length).await?;
+        let stdout = process.run_for(length).await?;
         let ended = Instant::now();
-        let mark = if self.work == Work::Reads { None } else { Some(player.marks.write().await?) };
-        // Commits that were under way when it was stopped are done with the mark's: they are counted, and so is their time.
-        player.turns.add(began..if printed.is_some() { ended } else { Instant::now() });
+        let marker = if self.work == WorkloadKind::Reads { None } else { Some(state.markers.write().await?) };
+        // Commits in flight at the suspension finish with the marker's commit. They are counted, so their time is too.
+        state.slices.add(started..if stdout.is_some() { ended } else { Instant::now() });
         if self.options.apply_after {
-            player.marks.release().await?;
+            state.markers.resume_apply().await?;
         }
-        if let Some(mark) = mark {
-            player.behind += player.marks.applied(mark).await?;
+        if let Some(marker) = marker {
+            state.catch_up += state.markers.wait_applied(marker).await?;
         }
-        let Some(printed) = printed else { return Ok(None) };
-        let output = self.tool.read(&printed)?;
-        let proxy = player.proxy_before.zip(player.side.proxy_time()?).map(|(before, after)| after.saturating_sub(before));
-        Ok(Some(Run::of(output, player.turns.within(output.length()), player.behind, proxy)))
+        let Some(stdout) = stdout else { return Ok(None) };
+        let output = self.tool.parse(&stdout)?;
+        let proxy = state.proxy_before.zip(state.side.proxy_time()?).map(|(before, after)| after.saturating_sub(before));
+        Ok(Some(Run::of(output, state.slices.within(output.duration()), state.catch_up, proxy)))
     }
 
-    /// `None`: a whole run. Both proxies lead to the same rows, and clients that stand still in a transaction keep their locks.
-    fn turn_length(self, side: &Side) -> Option<Duration> {
-        let would_lock = side.proxy.is_some() && self.work == Work::Mixed;
+    /// `None` means an uninterrupted run. Both proxies use the same rows, and clients suspended in a transaction keep their locks.
+    fn slice_length(self, side: &Side) -> Option<Duration> {
+        let would_lock = side.proxy.is_some() && self.work == WorkloadKind::Mixed;
         self.options.turn_ms.filter(|_| !would_lock).map(Duration::from_millis)
     }
 }

@@ -5,21 +5,19 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use regent_chaos::cluster::Source;
+use regent_chaos::cluster::Binaries;
 use regent_core::EngineKind;
 
 use super::output::{self, Output};
-use super::running::Running;
+use super::process::BenchProcess;
 use super::sides::Side;
 
-/// Longest time to fill the tables.
-const FILL: Duration = Duration::from_secs(1800);
-/// More than its own time no run takes.
+const FILL_TIMEOUT: Duration = Duration::from_secs(1800);
+/// How far a run may exceed its configured duration.
 const GRACE: Duration = Duration::from_secs(60);
 
-/// What the clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Work {
+pub(super) enum WorkloadKind {
     /// `oltp_insert`; pgbench's `simple-update` (-N).
     Writes,
     /// `oltp_point_select`; pgbench's `select-only` (-S).
@@ -31,14 +29,11 @@ pub(super) enum Work {
 /// The benchmark of one engine.
 pub(super) struct Tool {
     rows: u32,
-    /// pgbench runs in the servers' root file system, as they do; its path there.
+    /// The servers' root file system, in which pgbench also runs, and its path there.
     pgbench: Option<(PathBuf, String)>,
 }
 
-// === impl Work ===
-
-impl Work {
-    /// For people.
+impl WorkloadKind {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Writes => "writes",
@@ -48,28 +43,25 @@ impl Work {
     }
 }
 
-// === impl Tool ===
-
 impl Tool {
-    /// Finds what is needed, or says how to get it.
+    /// Finds the required binaries. The error explains how to install a missing one.
     pub(super) fn find(engine: EngineKind, rows: Option<u32>) -> Result<Self> {
         let needed: &[&str] = if engine == EngineKind::Postgres { &["haproxy"] } else { &["haproxy", "sysbench"] };
         for program in needed {
-            let there = Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
-            ensure!(there.is_ok(), "no `{program}` on PATH: `make load` installs it, and so does `apt-get install {program}`");
+            let status = Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
+            ensure!(status.is_ok(), "no `{program}` on PATH: `make load` installs it, and so does `apt-get install {program}`");
         }
         if engine != EngineKind::Postgres {
             return Ok(Self { rows: rows.unwrap_or(100_000), pgbench: None });
         }
-        let Source::Rootfs(root) = Source::for_this_machine(engine)? else {
+        let Binaries::Rootfs(root) = Binaries::for_this_machine(engine)? else {
             bail!("servers run in the engine's root file system, which needs root");
         };
-        let program = crate::floor::postgres_tool(&root, "pgbench")?;
+        let program = crate::baseline::postgres_tool(&root, "pgbench")?;
         ensure!(root.join(program.trim_start_matches('/')).exists(), "no pgbench in {}: build it anew", root.display());
         Ok(Self { rows: rows.unwrap_or(1_000_000), pgbench: Some((root, program)) })
     }
 
-    /// For people.
     pub(super) fn name(&self) -> &'static str {
         if self.pgbench.is_some() { "pgbench" } else { "sysbench" }
     }
@@ -79,7 +71,7 @@ impl Tool {
         self.rows
     }
 
-    /// Makes and fills the tables.
+    /// Creates and fills the tables.
     pub(super) async fn fill(&self, side: &Side) -> Result<()> {
         let command = if self.pgbench.is_some() {
             let mut command = self.command(side);
@@ -92,45 +84,44 @@ impl Tool {
             command.arg("prepare");
             command
         };
-        Running::start(command, FILL)?.turn(Duration::MAX).await.map(drop)
+        BenchProcess::start(command, FILL_TIMEOUT)?.run_for(Duration::MAX).await.map(drop)
     }
 
-    /// A run that does not count.
-    pub(super) async fn warm(&self, side: &Side, work: Work, seconds: u32) -> Result<()> {
-        self.start(side, work, 8, seconds)?.turn(Duration::MAX).await.map(drop)
+    /// An unmeasured run.
+    pub(super) async fn warm_up(&self, side: &Side, work: WorkloadKind, seconds: u32) -> Result<()> {
+        self.start(side, work, 8, seconds)?.run_for(Duration::MAX).await.map(drop)
     }
 
-    /// Begins a run, which ends after `seconds` of the clock.
-    pub(super) fn start(&self, side: &Side, work: Work, clients: u32, seconds: u32) -> Result<Running> {
+    /// Starts a run that ends after `seconds` of wall-clock time.
+    pub(super) fn start(&self, side: &Side, work: WorkloadKind, clients: u32, seconds: u32) -> Result<BenchProcess> {
         let command = if self.pgbench.is_some() {
             let mut command = self.command(side);
             let threads = std::thread::available_parallelism().map_or(1, usize::from).min(clients as usize);
             command.args(["--no-vacuum", "--client", &clients.to_string(), "--jobs", &threads.to_string()]);
             command.args(["--time", &seconds.to_string()]);
             command.args(match work {
-                Work::Writes => Some("--skip-some-updates"),
-                Work::Reads => Some("--select-only"),
-                Work::Mixed => None,
+                WorkloadKind::Writes => Some("--skip-some-updates"),
+                WorkloadKind::Reads => Some("--select-only"),
+                WorkloadKind::Mixed => None,
             });
             command.arg(&side.account.database);
             command
         } else {
             let script = match work {
-                Work::Writes => "oltp_insert",
-                Work::Reads => "oltp_point_select",
-                Work::Mixed => "oltp_read_write",
+                WorkloadKind::Writes => "oltp_insert",
+                WorkloadKind::Reads => "oltp_point_select",
+                WorkloadKind::Mixed => "oltp_read_write",
             };
             let mut command = self.sysbench(side, script, clients);
             command.args([&format!("--time={seconds}"), "run"]);
             command
         };
-        Running::start(command, Duration::from_secs(seconds.into()) + GRACE)
+        BenchProcess::start(command, Duration::from_secs(seconds.into()) + GRACE)
     }
 
-    /// The figures of a run that has `printed` this.
-    pub(super) fn read(&self, printed: &str) -> Result<Output> {
-        let output = if self.pgbench.is_some() { output::pgbench(printed)? } else { output::sysbench(printed)? };
-        ensure!(output.transactions > 0 && output.tps > 0.0, "not one transaction was committed:\n{printed}");
+    pub(super) fn parse(&self, stdout: &str) -> Result<Output> {
+        let output = if self.pgbench.is_some() { output::pgbench(stdout)? } else { output::sysbench(stdout)? };
+        ensure!(output.transactions > 0 && output.tps > 0.0, "not one transaction was committed:\n{stdout}");
         Ok(output)
     }
 
@@ -143,7 +134,7 @@ impl Tool {
         command
     }
 
-    /// The program, in a session of its own; it ends with this process.
+    /// The benchmark command. It runs in its own session and is killed when this process exits.
     fn command(&self, side: &Side) -> Command {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "setsid"]);

@@ -12,16 +12,15 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// Largest answer that is read, bytes.
-const ANSWER_MAX: usize = 1 << 20;
+const MAX_REPLY_BYTES: usize = 1 << 20;
 
-/// GET; the answer must be JSON.
+/// Sends a GET and parses the reply as JSON.
 pub(super) async fn get(port: u16, path: &str, deadline: Duration) -> Result<Value> {
     let text = within(deadline, send(Method::GET, port, path, String::new())).await?;
     serde_json::from_str(&text).with_context(|| format!("read the answer to {path}: {text}"))
 }
 
-/// POST; the words of the answer.
+/// Sends a POST and returns the reply's body.
 pub(super) async fn post(port: u16, path: &str, body: &Value, deadline: Duration) -> Result<String> {
     within(deadline, send(Method::POST, port, path, body.to_string())).await
 }
@@ -35,6 +34,6 @@ async fn send(method: Method, port: u16, path: &str, body: String) -> Result<Str
     let stream = TcpStream::connect(address).await.with_context(|| format!("connect to {address}"))?;
     let request = Request::builder().method(method).uri(path).header("host", address.to_string());
     let request = request.header("content-type", "application/json").body(Full::new(Bytes::from(body)))?;
-    let answer = http::exchange(stream, request, ANSWER_MAX).await?;
-    answer.done().with_context(|| format!("ask for {path}"))
+    let reply = http::exchange(stream, request, MAX_REPLY_BYTES).await?;
+    reply.ok_text().with_context(|| format!("ask for {path}"))
 }

@@ -1,4 +1,4 @@
-//! Patroni: three members, each PostgreSQL and Patroni in one room, and three members of etcd, each in a room of its own.
+//! A Patroni cluster: three sandboxes with PostgreSQL and Patroni, and three with etcd.
 
 mod config;
 
@@ -10,55 +10,54 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use regent_chaos::cluster::{Scratch, Source};
+use regent_chaos::cluster::{Binaries, Scratch};
 use regent_chaos::workload::{Identity, Session, Target, Targets};
 use regent_core::EngineKind;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::room::{Room, ports};
-use super::stage::{Health, Product, Stage};
-use super::{PeerFigures, http};
+use super::sandbox::{Sandbox, free_ports};
+use super::testbed::{Health, PeerTestbed, Product};
+use super::{PeerResults, http};
 use crate::{Options, footprint};
 use config::Ports;
 
-/// For one answer of Patroni or a server.
-const ANSWER: Duration = Duration::from_secs(2);
-/// For a switchover, which Patroni answers when it is over.
-const SWITCHOVER: Duration = Duration::from_secs(60);
-/// For etcd and the first database.
-const CREATED: Duration = Duration::from_secs(120);
-const POLL: Duration = Duration::from_millis(50);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Patroni replies only when the switchover has finished.
+const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for etcd and the first database to start.
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A running Patroni cluster.
 struct Patroni {
-    // Dropped in this order: Patroni before its store, both before their directory.
-    members: Vec<Room>,
-    stores: Vec<Room>,
+    // Dropped in this order: Patroni before etcd, and both before their directory.
+    members: Vec<Sandbox>,
+    etcd_nodes: Vec<Sandbox>,
     ports: Vec<Ports>,
     targets: Arc<Targets>,
     scratch: Scratch,
 }
 
-/// Builds the cluster, measures it and ends it.
-pub(super) async fn measure(options: &Options, figures: &mut PeerFigures) -> Result<()> {
-    "Patroni".clone_into(&mut figures.name);
-    "direct: the writer tries the three servers in turn, the next one upon any error".clone_into(&mut figures.route);
-    figures.settings = config::summary();
-    let root = prepare().await?;
+/// Starts the cluster, measures it and shuts it down.
+pub(super) async fn measure(options: &Options, results: &mut PeerResults) -> Result<()> {
+    "Patroni".clone_into(&mut results.name);
+    "direct: the writer tries the three servers in turn, the next one upon any error".clone_into(&mut results.route);
+    results.settings = config::summary();
+    let root = prepare_rootfs().await?;
     let cluster = Patroni::start(&root)?;
-    figures.version = cluster.version()?;
-    cluster.prepare_account().await.with_context(|| cluster.tails())?;
-    let mut stage = Stage::build(cluster, options, &mut figures.report).await?;
-    println!("{}, {}", figures.version, figures.settings);
-    let length = Duration::from_secs(options.idle_seconds);
+    results.version = cluster.version()?;
+    cluster.prepare_account().await.with_context(|| cluster.log_tails())?;
+    let mut testbed = PeerTestbed::build(cluster, options, &mut results.report).await?;
+    println!("{}, {}", results.version, results.settings);
+    let duration = Duration::from_secs(options.idle_seconds);
     println!("idle for {} s", options.idle_seconds);
-    figures.cost(footprint::watch(stage.product().processes(), length).await?);
-    stage.measure(&mut figures.report).await
+    results.add_footprint(footprint::watch(testbed.product().processes(), duration).await?);
+    testbed.measure(&mut results.report).await
 }
 
-/// The root file system with Patroni and etcd.
-async fn prepare() -> Result<PathBuf> {
+/// Builds the root file system with Patroni and etcd, and returns its path.
+async fn prepare_rootfs() -> Result<PathBuf> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("peer/prepare.sh");
     let run = move || {
         let mut command = Command::new(&script);
@@ -70,60 +69,58 @@ async fn prepare() -> Result<PathBuf> {
     tokio::task::spawn_blocking(run).await.context("wait for the root file system of Patroni")?
 }
 
-// === impl Patroni ===
-
 impl Patroni {
-    /// Starts everything; does not wait. Called on the main thread: what is started dies with the thread that started it.
+    /// Starts all processes without waiting. Call it on the main thread: children die with the thread that started them.
     fn start(root: &Path) -> Result<Self> {
-        let Source::Rootfs(programs) = Source::for_this_machine(EngineKind::Postgres)? else {
+        let Binaries::Rootfs(pg_root) = Binaries::for_this_machine(EngineKind::Postgres)? else {
             bail!("servers run in the engine's root file system, which needs root");
         };
         let scratch = Scratch::new()?;
-        let free = ports(12)?;
+        let free = free_ports(12)?;
         let ports: Vec<Ports> = free.chunks(4).map(Ports::of).collect();
-        let (mut members, mut stores) = (Vec::new(), Vec::new());
+        let (mut members, mut etcd_nodes) = (Vec::new(), Vec::new());
         for index in 0..3 {
-            let mut store = Room::new(&scratch, &format!("e{}", index + 1), root, None)?;
-            store.program(&config::etcd(&ports, index));
-            stores.push(store);
-            let mut member = Room::new(&scratch, &format!("m{}", index + 1), root, Some(&programs))?;
-            member.program(&config::patroni(member.dir(), &ports, index)?);
+            let mut node = Sandbox::new(&scratch, &format!("e{}", index + 1), root, None)?;
+            node.set_command(&config::etcd(&ports, index));
+            etcd_nodes.push(node);
+            let mut member = Sandbox::new(&scratch, &format!("m{}", index + 1), root, Some(&pg_root))?;
+            member.set_command(&config::patroni(member.dir(), &ports, index)?);
             members.push(member);
         }
-        stores.iter_mut().chain(&mut members).try_for_each(Room::start)?;
-        Ok(Self { members, stores, targets: Arc::new(targets(&ports)), ports, scratch })
+        etcd_nodes.iter_mut().chain(&mut members).try_for_each(Sandbox::start)?;
+        Ok(Self { members, etcd_nodes, targets: Arc::new(targets(&ports)), ports, scratch })
     }
 
     fn version(&self) -> Result<String> {
-        let first = |text: String| text.lines().next().unwrap_or_default().trim().to_owned();
-        let run = |command: &[&str]| self.stores[0].run(&command.iter().map(|&word| word.to_owned()).collect::<Vec<_>>());
-        let patroni = first(run(&["/usr/bin/patroni", "--version"])?);
-        let etcd = first(run(&["/usr/bin/etcd", "--version"])?);
+        let first_line = |text: String| text.lines().next().unwrap_or_default().trim().to_owned();
+        let run = |command: &[&str]| self.etcd_nodes[0].run(&command.iter().map(|&word| word.to_owned()).collect::<Vec<_>>());
+        let patroni = first_line(run(&["/usr/bin/patroni", "--version"])?);
+        let etcd = first_line(run(&["/usr/bin/etcd", "--version"])?);
         Ok(format!("{patroni}, {}", etcd.replace(" Version:", "")))
     }
 
-    /// Makes the writer's account and database as soon as there is a primary.
+    /// Creates the writer's account and database as soon as there is a primary.
     async fn prepare_account(&self) -> Result<()> {
         let superuser = Targets { user: "postgres".to_owned(), database: "postgres".to_owned(), ..(*self.targets).clone() };
-        let deadline = Instant::now() + CREATED;
-        let mut last = anyhow!("Patroni has not answered");
+        let deadline = Instant::now() + BOOTSTRAP_TIMEOUT;
+        let mut last_error = anyhow!("Patroni has not answered");
         while Instant::now() < deadline {
             let create = async {
                 let primary = self.leader().await?;
                 let target = self.target(primary)?;
-                let mut session = Session::open(&superuser, target.database, ANSWER).await?;
+                let mut session = Session::open(&superuser, target.database, REPLY_TIMEOUT).await?;
                 for step in ["CREATE ROLE app LOGIN IN ROLE pg_monitor", "CREATE DATABASE app OWNER app"] {
-                    timeout(CREATED, session.execute(step.to_owned())).await.context(step)?.context(step)?;
+                    timeout(BOOTSTRAP_TIMEOUT, session.execute(step.to_owned())).await.context(step)?.context(step)?;
                 }
                 anyhow::Ok(())
             };
             match create.await {
                 Ok(()) => return Ok(()),
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
-        Err(last.context("make the writer's account"))
+        Err(last_error.context("make the writer's account"))
     }
 
     fn target(&self, member: u64) -> Result<&Target> {
@@ -135,23 +132,23 @@ impl Patroni {
         found.with_context(|| format!("find m{member}"))
     }
 
-    /// An answer of the first Patroni that gives one.
-    async fn ask(&self, path: &str) -> Result<Value> {
-        let mut last = anyhow!("no member");
+    /// Returns the reply of the first Patroni member that responds.
+    async fn get_any(&self, path: &str) -> Result<Value> {
+        let mut last_error = anyhow!("no member");
         for ports in &self.ports {
-            match http::get(ports.rest, path, ANSWER).await {
+            match http::get(ports.rest, path, REPLY_TIMEOUT).await {
                 Ok(value) => return Ok(value),
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(last.context(format!("ask any Patroni for {path}")))
+        Err(last_error.context(format!("ask any Patroni for {path}")))
     }
 
     async fn leader(&self) -> Result<u64> {
-        let cluster = self.ask("/cluster").await?;
+        let cluster = self.get_any("/cluster").await?;
         let members = cluster["members"].as_array().context("find members in the answer")?;
         let leader = members.iter().find(|member| member["role"] == "leader").context("nobody leads")?;
-        number(&leader["name"]).context("read the leader's name")
+        member_id(&leader["name"]).context("read the leader's name")
     }
 }
 
@@ -160,26 +157,26 @@ impl Product for Patroni {
         &self.targets
     }
 
-    fn base(&self) -> &Path {
+    fn base_dir(&self) -> &Path {
         self.scratch.dir()
     }
 
-    /// Patroni says who leads; whether the others stream, and count for commits, the server itself is asked.
+    /// Asks Patroni for the leader, and the leader's server whether the replicas stream and count for commits.
     async fn health(&self) -> Result<Health> {
         let primary = self.leader().await?;
-        let mut session = Session::open(&self.targets, self.target(primary)?.database, ANSWER).await?;
+        let mut session = Session::open(&self.targets, self.target(primary)?.database, REPLY_TIMEOUT).await?;
         let sql = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'quorum'";
-        let streaming = session.number(sql, ANSWER).await?;
+        let streaming = session.number(sql, REPLY_TIMEOUT).await?;
         ensure!(streaming == 2, "{streaming} of 2 replicas stream from m{primary} and count for commits");
-        let server = session.identify(&self.targets, self.target(primary)?.database, ANSWER).await?;
+        let server = session.identify(&self.targets, self.target(primary)?.database, REPLY_TIMEOUT).await?;
         ensure!(server.token > 0, "m{primary} leads and is in recovery");
-        let history = self.ask("/history").await?;
+        let history = self.get_any("/history").await?;
         let entries = history.as_array().into_iter().flatten();
-        // [timeline that ended, LSN, reason, time, who began the next one]
-        let mut appointments: Vec<(u64, u64)> =
-            entries.filter_map(|entry| Some((entry[0].as_u64()? + 1, number(&entry[4])?))).collect();
-        appointments.push((server.token, primary));
-        Ok(Health { primary, appointments })
+        // [timeline that ended, LSN, reason, time, new leader]
+        let mut promotions: Vec<(u64, u64)> =
+            entries.filter_map(|entry| Some((entry[0].as_u64()? + 1, member_id(&entry[4])?))).collect();
+        promotions.push((server.token, primary));
+        Ok(Health { primary, promotions })
     }
 
     fn kill_server(&mut self, member: u64) -> Result<Instant> {
@@ -201,25 +198,28 @@ impl Product for Patroni {
     fn switch_over(&self, from: u64, to: u64) -> impl Future<Output = Result<()>> {
         let body = json!({ "leader": format!("m{from}"), "candidate": format!("m{to}") });
         let rest = self.index(from).map(|index| self.ports[index].rest);
-        async move { http::post(rest?, "/switchover", &body, SWITCHOVER).await.map(drop) }
+        async move { http::post(rest?, "/switchover", &body, SWITCHOVER_TIMEOUT).await.map(drop) }
     }
 
     fn processes(&self) -> Vec<(String, i32)> {
         let mut found = Vec::new();
         for (index, member) in self.members.iter().enumerate() {
             let agents = member.processes().into_iter().filter(|(_, name)| name != "postgres");
-            found.extend(agents.enumerate().map(|(number, (pid, _))| (name("m", index, "patroni", number), pid)));
+            found.extend(agents.enumerate().map(|(number, (pid, _))| (process_name("m", index, "patroni", number), pid)));
         }
-        for (index, store) in self.stores.iter().enumerate() {
+        for (index, node) in self.etcd_nodes.iter().enumerate() {
             found.extend(
-                store.processes().into_iter().enumerate().map(|(number, (pid, _))| (name("m", index, "etcd", number), pid)),
+                node.processes()
+                    .into_iter()
+                    .enumerate()
+                    .map(|(number, (pid, _))| (process_name("m", index, "etcd", number), pid)),
             );
         }
         found
     }
 
-    fn tails(&self) -> String {
-        self.members.iter().chain(&self.stores).map(Room::tail).collect::<Vec<_>>().join("\n")
+    fn log_tails(&self) -> String {
+        self.members.iter().chain(&self.etcd_nodes).map(Sandbox::tail).collect::<Vec<_>>().join("\n")
     }
 }
 
@@ -239,12 +239,12 @@ fn targets(ports: &[Ports]) -> Targets {
 }
 
 /// `m1 patroni`, and `m1 patroni (2)` for a second process.
-fn name(prefix: &str, index: usize, what: &str, number: usize) -> String {
+fn process_name(prefix: &str, index: usize, binary: &str, number: usize) -> String {
     let more = if number == 0 { String::new() } else { format!(" ({})", number + 1) };
-    format!("{prefix}{} {what}{more}", index + 1)
+    format!("{prefix}{} {binary}{more}", index + 1)
 }
 
 /// `m2` is 2.
-fn number(name: &Value) -> Option<u64> {
+fn member_id(name: &Value) -> Option<u64> {
     name.as_str()?.strip_prefix('m')?.parse().ok()
 }

@@ -1,40 +1,40 @@
-//! What clients say first to a router. Only a few bytes count, so each place of the input is a beginning.
+//! Fuzzes the first bytes that clients send to a router. Only a few bytes matter, so every suffix of the input is tested.
 
-use regent_router::passing::{tells_its_origin, waited_for};
+use regent_router::fuzzing::{first_message_len, has_proxy_header};
 
-/// The longest first message that PostgreSQL takes, and the longest record of TLS with its header.
+/// The longest PostgreSQL startup message, and the longest TLS record with its header.
 const LOGIN_MAX: usize = 10_004;
 const RECORD_MAX: usize = 16_645;
 
-/// A PROXY header of the client's own never passes, in whatever pieces it comes; nobody else is refused.
-pub(crate) fn origin(bytes: &[u8]) {
-    for said in (0..bytes.len()).map(|from| &bytes[from..]) {
-        let is_header = said.starts_with(b"PROX") || said.starts_with(b"\r\n\r\n");
-        for (offered, taken) in [(1, 1), (2, 1), (2, 2), (3, 2), (3, 3), (5, 3), (said.len(), 1), (said.len(), said.len())] {
-            assert_eq!(tells_its_origin(said, offered, taken), is_header, "{taken} of {offered} bytes at a time");
+/// The router rejects a PROXY header from a client however it is fragmented, and rejects nothing else.
+pub(crate) fn proxy_header(bytes: &[u8]) {
+    for input in (0..bytes.len()).map(|from| &bytes[from..]) {
+        let is_header = input.starts_with(b"PROX") || input.starts_with(b"\r\n\r\n");
+        for (offered, taken) in [(1, 1), (2, 1), (2, 2), (3, 2), (3, 3), (5, 3), (input.len(), 1), (input.len(), input.len())] {
+            assert_eq!(has_proxy_header(input, offered, taken), is_header, "{taken} of {offered} bytes at a time");
         }
     }
 }
 
-/// Nobody is waited for longer than a server would read, and a whole message for just its length: the client says no more until it is
-/// answered.
-pub(crate) fn first(bytes: &[u8]) {
-    for said in (0..bytes.len()).map(|from| &bytes[from..]) {
-        let waited = waited_for(head(said));
-        assert!((5..=RECORD_MAX).contains(&waited), "{waited} bytes are waited for");
-        // The router decides once it has five.
-        assert_eq!(waited_for(head(&said[..said.len().min(5)])), waited, "by the first five bytes");
-        if (4..=LOGIN_MAX - 4).contains(&said.len()) {
-            for message in [login(said), record(said)] {
-                assert_eq!(waited_for(head(&message)), message.len(), "of {:?}", head(&message));
+/// The router waits for no more bytes than a server would read, and for exactly the length of a complete message, because the
+/// client sends nothing more until it gets a reply.
+pub(crate) fn first_message(bytes: &[u8]) {
+    for input in (0..bytes.len()).map(|from| &bytes[from..]) {
+        let needed = first_message_len(head(input));
+        assert!((5..=RECORD_MAX).contains(&needed), "{needed} bytes are waited for");
+        // The router decides after five bytes.
+        assert_eq!(first_message_len(head(&input[..input.len().min(5)])), needed, "by the first five bytes");
+        if (4..=LOGIN_MAX - 4).contains(&input.len()) {
+            for message in [login(input), record(input)] {
+                assert_eq!(first_message_len(head(&message)), message.len(), "of {:?}", head(&message));
             }
         }
     }
 }
 
-/// As the router sees it: what has not come yet is zero.
-fn head(said: &[u8]) -> [u8; 8] {
-    std::array::from_fn(|at| said.get(at).copied().unwrap_or(0))
+/// The first bytes as the router sees them, padded with zeros.
+fn head(input: &[u8]) -> [u8; 8] {
+    std::array::from_fn(|at| input.get(at).copied().unwrap_or(0))
 }
 
 fn login(body: &[u8]) -> Vec<u8> {
@@ -45,7 +45,7 @@ fn record(body: &[u8]) -> Vec<u8> {
     [&[0x16, 3, 1][..], &u16::try_from(body.len()).expect("short").to_be_bytes()[..], body].concat()
 }
 
-/// Headers of both versions; a login to MySQL; one to PostgreSQL, a question for TLS, a cancellation, TLS at once; a browser.
+/// PROXY v1 and v2 headers; a MySQL login; PostgreSQL's startup, SSLRequest, CancelRequest and direct TLS; an HTTP request.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     vec![
         b"PROXY TCP4 192.0.2.7 192.0.2.1 40000 3307\r\n".to_vec(),

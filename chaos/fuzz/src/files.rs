@@ -1,4 +1,4 @@
-//! Files that a killed server left: segments of the WAL with a history, relay logs with their index.
+//! Fuzzes the repair of files that a killed server left: WAL segments with a timeline history, and relay logs with their index.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -6,44 +6,47 @@ use std::path::Path;
 
 use regent_supervisor::{relay, timelines, wal};
 
-const SIZE: u64 = 1 << 20;
+const SEGMENT: u64 = 1 << 20;
 const PAGE: u64 = 8192;
-/// A page's header, in the input and in the file.
+/// The length of a page header, in the input and in the file.
 const HEADER: usize = 40;
 
-/// Memory, where there is such a file system: disks wear out.
-pub(super) fn folder() -> tempfile::TempDir {
+/// Uses tmpfs if available, to avoid disk wear.
+pub(super) fn temp_dir() -> tempfile::TempDir {
     let memory = Path::new("/dev/shm");
-    let made = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
-    made.expect("a folder")
+    let dir = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
+    dir.expect("a folder")
 }
 
-/// The first bytes are headers of pages of two segments, page by page and one after the other; a history follows. Of the older
-/// segment nothing may change, of the newer one nothing beyond where it left the older one.
+/// The input is page headers, alternating between two segments, followed by a timeline history. The repair must not change the
+/// older segment, or the newer one beyond the fork point.
 pub(crate) fn wal(bytes: &[u8]) {
     let split = bytes.len().min(4 * HEADER);
     let (headers, history) = bytes.split_at(split);
     let _ = wal::parse_history(&String::from_utf8_lossy(history));
-    let dir = folder();
+    let dir = temp_dir();
     let names = ["000000070000000000000003", "000000080000000000000003"].map(|name| dir.path().join(name));
     for (index, name) in names.iter().enumerate() {
         let file = File::create(name).expect("create");
-        file.set_len(SIZE).expect("make room");
+        file.set_len(SEGMENT).expect("make room");
         for (page, header) in headers.chunks(HEADER).skip(index).step_by(2).enumerate() {
             file.write_all_at(header, page as u64 * PAGE).expect("write");
         }
     }
     fs::write(dir.path().join("00000008.history"), history).expect("write");
     let before = names.each_ref().map(|name| fs::read(name).expect("read"));
-    let _ = wal::mend(dir.path());
+    let _ = wal::repair(dir.path());
     let after = names.each_ref().map(|name| fs::read(name).expect("read"));
     assert!(before[0] == after[0], "the older timeline's segment was written");
     let forks = wal::parse_history(&String::from_utf8_lossy(history)).unwrap_or_default();
-    let end =
-        forks.iter().rev().find(|(timeline, _)| *timeline == 7).map_or(0, |(_, fork)| fork.saturating_sub(3 * SIZE).min(SIZE));
+    let end = forks
+        .iter()
+        .rev()
+        .find(|(timeline, _)| *timeline == 7)
+        .map_or(0, |(_, fork)| fork.saturating_sub(3 * SEGMENT).min(SEGMENT));
     let end = usize::try_from(end).expect("small");
     assert!(before[1][end..] == after[1][end..], "written beyond the fork");
-    let _ = timelines::forget_unused(dir.path());
+    let _ = timelines::remove_unused(dir.path());
     assert!(names.iter().all(|name| name.exists()), "a segment was removed");
 }
 
@@ -51,8 +54,8 @@ pub(crate) fn wal_seeds() -> Vec<Vec<u8>> {
     let header = |page: u64| {
         let mut bytes = [0_u8; HEADER];
         bytes[..2].copy_from_slice(&0xD116_u16.to_ne_bytes());
-        bytes[8..16].copy_from_slice(&(3 * SIZE + page * PAGE).to_ne_bytes());
-        bytes[32..36].copy_from_slice(&u32::try_from(SIZE).expect("fits").to_ne_bytes());
+        bytes[8..16].copy_from_slice(&(3 * SEGMENT + page * PAGE).to_ne_bytes());
+        bytes[32..36].copy_from_slice(&u32::try_from(SEGMENT).expect("fits").to_ne_bytes());
         bytes[36..40].copy_from_slice(&u32::try_from(PAGE).expect("fits").to_ne_bytes());
         bytes
     };
@@ -62,19 +65,19 @@ pub(crate) fn wal_seeds() -> Vec<Vec<u8>> {
     histories.iter().map(|history| [&header(0)[..], &header(0), &header(1), &empty, history.as_bytes()].concat()).collect()
 }
 
-/// An index, an empty line, and the applier's place. Logs that are there stay.
+/// The input is a relay log index, an empty line and the applier's position. The repair must keep existing relay logs.
 pub(crate) fn relay(bytes: &[u8]) {
-    let dir = folder();
+    let dir = temp_dir();
     let data = dir.path().join("data");
     fs::create_dir_all(dir.path().join("data.tmp")).expect("create");
     fs::create_dir(&data).expect("create");
-    let cut = bytes.windows(2).position(|two| two == b"\n\n").map_or(bytes.len(), |at| at + 1);
-    fs::write(data.join("relay.index"), &bytes[..cut]).expect("write");
-    fs::write(data.join("relay-log.info"), bytes.get(cut + 1..).unwrap_or_default()).expect("write");
+    let split = bytes.windows(2).position(|two| two == b"\n\n").map_or(bytes.len(), |at| at + 1);
+    fs::write(data.join("relay.index"), &bytes[..split]).expect("write");
+    fs::write(data.join("relay-log.info"), bytes.get(split + 1..).unwrap_or_default()).expect("write");
     for (log, text) in [("relay.000002", "\u{fe}bin…"), ("relay.000003", "x")] {
         fs::write(data.join(log), text).expect("write");
     }
-    let _ = relay::mend(&data);
+    let _ = relay::repair(&data);
     assert!(data.join("relay.000002").exists() && data.join("relay.000003").exists(), "a log was removed");
 }
 

@@ -1,10 +1,10 @@
-//! Whatever reads what others wrote: each target takes any bytes, and panics when something that must hold does not.
+//! Fuzz targets for the parsers of external input. Each takes arbitrary bytes, and panics if an invariant is violated.
 //!
 //! ```text
 //!   seeds ── mutated by proptest (tests/mutated.rs) ──► Target::run
 //! ```
 //!
-//! What was found is a test with a name of its own, beside the code that was mended.
+//! Each finding becomes a named regression test next to the fixed code.
 
 mod clients;
 mod files;
@@ -15,29 +15,26 @@ mod proxy;
 mod raft;
 mod requests;
 mod rules;
+mod server_output;
 mod settings;
 mod state;
-mod words;
 
-/// One reader.
 #[derive(Clone, Copy)]
 pub struct Target {
-    /// By which it is chosen.
     pub name: &'static str,
-    /// Panics when something does not hold.
+    /// Panics if an invariant is violated.
     pub run: fn(&[u8]),
-    /// What it is usually given: mutations begin there.
+    /// Typical inputs, from which mutations start.
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
-/// All readers.
 pub const TARGETS: [Target; 21] = [
     Target { name: "positions", run: positions::run, seeds: positions::seeds },
     Target { name: "wal", run: files::wal, seeds: files::wal_seeds },
     Target { name: "relay", run: files::relay, seeds: files::relay_seeds },
-    Target { name: "binlog", run: logs::cut, seeds: logs::seeds },
-    Target { name: "torn", run: logs::torn, seeds: logs::seeds },
-    Target { name: "archived", run: logs::archived, seeds: logs::seeds },
+    Target { name: "binlog", run: logs::truncate_binlog, seeds: logs::seeds },
+    Target { name: "torn", run: logs::torn_relay_log, seeds: logs::seeds },
+    Target { name: "archived", run: logs::archive_scan, seeds: logs::seeds },
     Target { name: "supervisor", run: messages::supervisor, seeds: messages::supervisor_seeds },
     Target { name: "peers", run: messages::peers, seeds: messages::peers_seeds },
     Target { name: "raft", run: raft::messages, seeds: raft::messages_seeds },
@@ -47,9 +44,9 @@ pub const TARGETS: [Target; 21] = [
     Target { name: "persisted", run: settings::persisted, seeds: settings::persisted_seeds },
     Target { name: "rules", run: rules::run, seeds: rules::seeds },
     Target { name: "requests", run: requests::run, seeds: requests::seeds },
-    Target { name: "origin", run: clients::origin, seeds: clients::seeds },
-    Target { name: "first", run: clients::first, seeds: clients::seeds },
-    Target { name: "words", run: words::run, seeds: words::seeds },
+    Target { name: "origin", run: clients::proxy_header, seeds: clients::seeds },
+    Target { name: "first", run: clients::first_message, seeds: clients::seeds },
+    Target { name: "words", run: server_output::run, seeds: server_output::seeds },
     Target { name: "proxy_postgres", run: proxy::postgres, seeds: proxy::postgres_seeds },
     Target { name: "proxy_mysql", run: proxy::mysql, seeds: proxy::mysql_seeds },
     Target { name: "proxy_login", run: proxy::login, seeds: proxy::login_seeds },

@@ -1,4 +1,4 @@
-//! Positions as servers print them: two lines, two positions.
+//! Fuzz target for GTID sets and LSNs as servers print them. An input has two lines, each with one position.
 
 use std::fmt::{Debug, Display};
 use std::str::FromStr;
@@ -6,29 +6,33 @@ use std::str::FromStr;
 use regent_core::Position;
 use regent_core::position::{GtidSet, Lsn, MariadbGtids};
 
-/// Reading, writing and comparing agree with each other.
+/// Checks that parsing, formatting and comparison are consistent.
 pub(crate) fn run(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let (one, other) = text.split_once('\n').unwrap_or((&text, ""));
-    both(one, other, Position::Mysql, |set: &GtidSet| set.clone());
-    both(one, other, Position::Mariadb, |gtids: &MariadbGtids| gtids.clone());
+    check_pair(one, other, Position::Mysql, |set: &GtidSet| set.clone());
+    check_pair(one, other, Position::Mariadb, |gtids: &MariadbGtids| gtids.clone());
     if let Ok(lsn) = one.parse::<Lsn>() {
         assert_eq!(lsn.to_string().parse::<Lsn>().ok(), Some(lsn));
     }
 }
 
-fn both<T: FromStr + Display + PartialEq + Debug>(one: &str, other: &str, make: fn(T) -> Position, copy: fn(&T) -> T) {
+fn check_pair<T: FromStr + Display + PartialEq + Debug>(one: &str, other: &str, wrap: fn(T) -> Position, copy: fn(&T) -> T) {
     let Ok(one) = one.parse::<T>() else { return };
     assert_eq!(one.to_string().parse::<T>().ok().as_ref(), Some(&one), "written and read again");
-    let one_position = make(copy(&one));
+    let one_position = wrap(copy(&one));
     assert!(one_position.contains(&one_position), "{one} contains itself");
     let Ok(other) = other.parse::<T>() else { return };
-    let other = make(other);
-    let (over, under) = (one_position.contains(&other), other.contains(&one_position));
-    if over && under {
+    let other = wrap(other);
+    let (is_superset, is_subset) = (one_position.contains(&other), other.contains(&one_position));
+    if is_superset && is_subset {
         assert_eq!(one_position, other, "each contains the other");
     }
-    assert_eq!(one_position.missing_from(&other) == Some(0), over, "{other} lacks nothing that {one_position} has, or it does");
+    assert_eq!(
+        one_position.missing_from(&other) == Some(0),
+        is_superset,
+        "{other} lacks nothing that {one_position} has, or it does"
+    );
     let _ = (one_position.amount(), one_position.without_errant(&other, &["1".to_owned()]));
 }
 

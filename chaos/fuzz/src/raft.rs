@@ -1,20 +1,20 @@
-//! Raft: what agents send each other, and what their disks give back.
+//! Fuzz targets for Raft messages and the stored Raft log.
 
 use std::collections::BTreeMap;
 use std::io;
 
-use regent_consensus::passing::{MESSAGES, open};
+use regent_consensus::decoders::{MESSAGES, open};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
-/// The records that the log reads, beside its entries.
+/// The metadata records that are stored with the log entries.
 const RECORDS: [&str; 4] = ["vote", "committed", "purged", "snapshot"];
 
-/// One table of the file.
+/// One table of the log's database file.
 type Rows<K> = BTreeMap<K, Vec<u8>>;
 
-/// The format on disk, as far as it is judged here.
+/// The part of the on-disk format that this target checks.
 #[derive(Deserialize)]
 struct Stored<T> {
     v: u32,
@@ -23,20 +23,20 @@ struct Stored<T> {
 
 #[derive(Deserialize)]
 struct Entry {
-    log_id: Id,
+    log_id: LogId,
 }
 
 #[derive(Deserialize)]
-struct Id {
+struct LogId {
     index: u64,
 }
 
-/// What was understood stays the same when it is handed on: a follower may lead next.
+/// A parsed message must be unchanged when it is sent on, because a follower may become the next leader.
 pub(crate) fn messages(bytes: &[u8]) {
-    for read in MESSAGES {
-        let Ok(sent) = read(bytes) else { continue };
-        let again = read(&sent).expect("what was written can be read");
-        assert_eq!(String::from_utf8_lossy(&again), String::from_utf8_lossy(&sent), "changed on its way");
+    for reencode in MESSAGES {
+        let Ok(first) = reencode(bytes) else { continue };
+        let second = reencode(&first).expect("what was written can be read");
+        assert_eq!(String::from_utf8_lossy(&second), String::from_utf8_lossy(&first), "changed on its way");
     }
 }
 
@@ -53,54 +53,54 @@ pub(crate) fn messages_seeds() -> Vec<Vec<u8>> {
         json!({ "vote": vote(), "meta": snapshot_meta(), "data": "{}" }),
     ];
     let seeds = messages.map(|message| message.to_string().into_bytes());
-    assert!(seeds.iter().all(|seed| MESSAGES.iter().any(|read| read(seed).is_ok())), "a seed that is no message");
-    assert!(MESSAGES.iter().all(|read| seeds.iter().any(|seed| read(seed).is_ok())), "a message without a seed");
+    assert!(seeds.iter().all(|seed| MESSAGES.iter().any(|reencode| reencode(seed).is_ok())), "a seed that is no message");
+    assert!(MESSAGES.iter().all(|reencode| seeds.iter().any(|seed| reencode(seed).is_ok())), "a message without a seed");
     seeds.into()
 }
 
-/// An entry or a record in each line, after its index or its name. What opens is in this agent's format, and has no hole; all else is
-/// said to be damaged.
+/// Each line is an index and a log entry, or a name and a record. A log that opens must have this agent's format version and no
+/// gaps. Any other log must be reported as corrupt.
 pub(crate) fn log(bytes: &[u8]) {
-    let (entries, records) = rows(bytes);
+    let (entries, records) = parse_rows(bytes);
     if let Err(error) = open(entries.clone(), records.clone()) {
         assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
         return;
     }
     for record in RECORDS.into_iter().filter_map(|name| records.get(name)) {
-        stored::<IgnoredAny>(record);
+        decode::<IgnoredAny>(record);
     }
-    let mut before = records.get("purged").map(|record| stored::<Id>(record).index);
+    let mut previous = records.get("purged").map(|record| decode::<LogId>(record).index);
     for (index, entry) in entries {
-        assert_eq!(stored::<Entry>(&entry).log_id.index, index, "an entry in another one's place");
-        assert!(before.is_none_or(|before| before.checked_add(1) == Some(index)), "{index} follows {before:?}");
-        before = Some(index);
+        assert_eq!(decode::<Entry>(&entry).log_id.index, index, "an entry in another one's place");
+        assert!(previous.is_none_or(|previous| previous.checked_add(1) == Some(index)), "{index} follows {previous:?}");
+        previous = Some(index);
     }
 }
 
-/// A young log, and one whose beginning a snapshot stands for.
+/// A new log, and a log whose first entries were purged after a snapshot.
 pub(crate) fn log_seeds() -> Vec<Vec<u8>> {
     let line = |key: &str, data: Value| format!("{key} {}\n", json!({ "v": 1, "data": data }));
-    let from =
+    let entries_from =
         |first: u64| -> String { (first..).zip(entries(first)).map(|(index, entry)| line(&index.to_string(), entry)).collect() };
     let snapshot = json!({ "meta": snapshot_meta(), "data": "{}" });
     let seeds = [
-        [line("vote", vote()), from(0)].concat().into_bytes(),
-        [line("vote", vote()), line("committed", id(9)), line("purged", id(7)), line("snapshot", snapshot), from(8)]
+        [line("vote", vote()), entries_from(0)].concat().into_bytes(),
+        [line("vote", vote()), line("committed", id(9)), line("purged", id(7)), line("snapshot", snapshot), entries_from(8)]
             .concat()
             .into_bytes(),
     ];
     for seed in &seeds {
-        let (entries, records) = rows(seed);
+        let (entries, records) = parse_rows(seed);
         open(entries, records).expect("a log that is whole opens");
     }
     seeds.into()
 }
 
-fn rows(bytes: &[u8]) -> (Rows<u64>, Rows<String>) {
+fn parse_rows(bytes: &[u8]) -> (Rows<u64>, Rows<String>) {
     let (mut entries, mut records) = (BTreeMap::new(), BTreeMap::new());
     for line in bytes.split(|byte| *byte == b'\n') {
-        let Some(blank) = line.iter().position(|byte| *byte == b' ') else { continue };
-        let (key, value) = (String::from_utf8_lossy(&line[..blank]).into_owned(), line[blank + 1..].to_vec());
+        let Some(space) = line.iter().position(|byte| *byte == b' ') else { continue };
+        let (key, value) = (String::from_utf8_lossy(&line[..space]).into_owned(), line[space + 1..].to_vec());
         match key.parse::<u64>() {
             Ok(index) => entries.insert(index, value),
             Err(_) => records.insert(key, value),
@@ -109,7 +109,7 @@ fn rows(bytes: &[u8]) -> (Rows<u64>, Rows<String>) {
     (entries, records)
 }
 
-fn stored<T: DeserializeOwned>(bytes: &[u8]) -> T {
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> T {
     let stored: Stored<T> = serde_json::from_slice(bytes).expect("what has opened can be read");
     assert_eq!(stored.v, 1, "another format was taken for this one");
     stored.data
@@ -131,7 +131,7 @@ fn snapshot_meta() -> Value {
     json!({ "last_log_id": id(7), "last_membership": { "log_id": id(4), "membership": membership() }, "snapshot_id": "" })
 }
 
-/// One of each kind. Commands have a target of their own.
+/// One entry of each kind. Commands have their own fuzz target.
 fn entries(first: u64) -> Vec<Value> {
     let payloads = [json!("Blank"), json!({ "Normal": { "pause": { "paused": true } } }), json!({ "Membership": membership() })];
     (first..).zip(payloads).map(|(index, payload)| json!({ "log_id": id(index), "payload": payload })).collect()

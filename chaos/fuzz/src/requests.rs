@@ -1,4 +1,4 @@
-//! Requests to an agent's API: whatever is asked, there is an answer.
+//! Fuzz target for the agent's HTTP API: every request must get a response.
 
 #[allow(dead_code, reason = "the API's own tests use more of it")]
 #[path = "../../../agent/api/tests/support/fake.rs"]
@@ -19,14 +19,14 @@ use tempfile::NamedTempFile;
 use tokio::runtime::Runtime;
 
 const TOKEN: &str = "0123456789abcdef0123";
-/// Much longer than any request may take there.
-const ANSWERS: Duration = Duration::from_secs(10);
+/// Much longer than the API's own request timeout.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// An agent that agrees to everything, and stays as it is.
-struct Patient(ClusterView);
+/// Accepts every action and never changes its state.
+struct StubBackend(ClusterView);
 
 #[async_trait]
-impl Backend for Patient {
+impl Backend for StubBackend {
     fn member(&self) -> MemberView {
         self.0.members[0].clone()
     }
@@ -48,16 +48,14 @@ impl Backend for Patient {
     }
 }
 
-/// A running API, and what it needs.
-struct Served {
+/// A running API, and the resources that it needs.
+struct TestServer {
     _runtime: Runtime,
     _token: NamedTempFile,
     api: Api,
 }
 
-// === impl Served ===
-
-impl Served {
+impl TestServer {
     fn start() -> Self {
         let token = NamedTempFile::new().expect("a file");
         std::fs::write(token.path(), TOKEN).expect("write");
@@ -69,33 +67,33 @@ impl Served {
         let metrics = Metrics::registry("shop", "db-1").and_then(|registry| Metrics::register(&registry)).expect("figures");
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
         let api = {
-            let _inside = runtime.enter();
-            Api::start(options, Arc::new(Patient(fake::cluster())), Arc::new(metrics)).expect("the API starts")
+            let _guard = runtime.enter();
+            Api::start(options, Arc::new(StubBackend(fake::cluster())), Arc::new(metrics)).expect("the API starts")
         };
         Self { _runtime: runtime, _token: token, api }
     }
 }
 
-/// The first line is method and path, the rest a body.
+/// The first line of the input is the method and path. The rest is the body.
 pub(crate) fn run(bytes: &[u8]) {
-    static SERVED: OnceLock<Served> = OnceLock::new();
+    static SERVER: OnceLock<TestServer> = OnceLock::new();
     let text = String::from_utf8_lossy(bytes);
     let (first, body) = text.split_once('\n').unwrap_or((&text, ""));
-    // A line of its own stays one.
+    // Control characters could split the request line.
     let first: String = first.chars().filter(|letter| !letter.is_control()).collect();
     let request = format!(
         "{first} HTTP/1.1\r\nhost: a\r\nauthorization: Bearer {TOKEN}\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
         body.len()
     );
-    let mut stream = TcpStream::connect(SERVED.get_or_init(Served::start).api.address()).expect("connect");
-    stream.set_read_timeout(Some(ANSWERS)).expect("a limit");
-    // Ends without a trace: thousands of them would take all ports.
+    let mut stream = TcpStream::connect(SERVER.get_or_init(TestServer::start).api.address()).expect("connect");
+    stream.set_read_timeout(Some(READ_TIMEOUT)).expect("a limit");
+    // Avoid TIME_WAIT, or thousands of connections would use up all ports.
     set_socket_linger(&stream, Some(Duration::ZERO)).expect("end at once");
-    // It may refuse before it has read all.
+    // The server may reject the request before reading all of it.
     let _ = stream.write_all(request.as_bytes());
-    let mut answer = [0; 9];
-    let came = stream.read_exact(&mut answer);
-    assert!(came.is_ok() && answer == *b"HTTP/1.1 ", "no answer: {came:?}");
+    let mut response = [0; 9];
+    let result = stream.read_exact(&mut response);
+    assert!(result.is_ok() && response == *b"HTTP/1.1 ", "no answer: {result:?}");
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {

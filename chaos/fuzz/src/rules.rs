@@ -1,16 +1,16 @@
-//! People's own rules for clients, and those of a server that is adopted.
+//! Fuzz target for `pg_hba.conf` and `pg_ident.conf` rules, configured by users or inherited from an adopted server.
 
 use regent_engine::client_rules::{ClientRules, inherit};
 
-/// What comes along from an old server is what members take.
+/// Rules inherited from an adopted server must pass the members' validation.
 pub(crate) fn run(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes).replace('\0', "");
     let (rules, maps) = text.split_once("\n\n").unwrap_or((&text, ""));
     let _ = ClientRules { rules: rules.to_owned(), maps: maps.to_owned() }.check();
     let Ok(inherited) = inherit(&text, &["10.0.0.1/32".to_owned()]) else { return };
     if !inherited.rules.is_empty() {
-        let taken = ClientRules { rules: inherited.rules.clone(), maps: String::new() }.check();
-        assert_eq!(taken, Ok(()), "{}", inherited.rules);
+        let result = ClientRules { rules: inherited.rules.clone(), maps: String::new() }.check();
+        assert_eq!(result, Ok(()), "{}", inherited.rules);
     }
 }
 

@@ -1,21 +1,21 @@
-//! Settings files, as people write them.
+//! Fuzz targets for configuration files and database parameters.
 
 use regent_core::{EngineKind, server_settings};
 use regent_node::config;
 use regent_supervisor::persisted::arguments;
 
-/// What is accepted can be worked with.
+/// Any configuration that passes validation must be usable.
 pub(crate) fn run(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     if let Ok(config) = serde_saphyr::from_str::<config::Config>(&text)
         && config.check().is_ok()
     {
         let settings = &config.settings;
-        let inside =
+        let min_lease =
             settings.renew_interval() + settings.rpc_timeout() + std::time::Duration::from_millis(settings.stop_budget_ms);
-        assert!(inside < settings.lease(), "a lease of {:?} ends before it is given up", settings.lease());
-        let _ = (config.own_info(), config.member_infos(), config.hand_over_patience(), config.stop_patience());
-        let _ = (settings.silence(), settings.silence_of_deserted(), settings.heartbeat_ms());
+        assert!(min_lease < settings.lease(), "a lease of {:?} ends before it is given up", settings.lease());
+        let _ = (config.own_info(), config.member_infos(), config.switchover_timeout(), config.stop_timeout());
+        let _ = (settings.suspect_after(), settings.suspect_closed_after(), settings.heartbeat_ms());
     }
     let (name, value) = text.split_once('=').unwrap_or((&text, ""));
     for engine in [EngineKind::Mysql, EngineKind::Mariadb, EngineKind::Postgres] {
@@ -23,14 +23,14 @@ pub(crate) fn run(bytes: &[u8]) {
     }
 }
 
-/// What people have persisted on a server of MySQL's: nothing that is Regent's comes to its command line.
+/// No parameter that Regent manages may reach MySQL's command line through `SET PERSIST`.
 pub(crate) fn persisted(bytes: &[u8]) {
-    let dir = super::files::folder();
+    let dir = super::files::temp_dir();
     std::fs::write(dir.path().join("mysqld-auto.cnf"), bytes).expect("write");
-    let owned = server_settings::family_owned(EngineKind::Mysql);
-    for given in arguments(dir.path(), &owned).0 {
-        let name = given.strip_prefix("--loose-").and_then(|given| given.split('=').next()).expect("a setting");
-        assert!(!given.contains('\0') && !owned.iter().any(|owned| owned == name), "{given}");
+    let managed = server_settings::managed_mysql_family(EngineKind::Mysql);
+    for arg in arguments(dir.path(), &managed).0 {
+        let name = arg.strip_prefix("--loose-").and_then(|arg| arg.split('=').next()).expect("a setting");
+        assert!(!arg.contains('\0') && !managed.iter().any(|managed| managed == name), "{arg}");
     }
 }
 

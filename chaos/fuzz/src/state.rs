@@ -1,11 +1,11 @@
-//! The replicated state: commands, one a line. A member that dies of one dies of it at each start, and so do all others.
+//! Fuzz target for the replicated state, with one command per line. A command that panics would crash every member at every start.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use regent_core::state::{AppointReason, Appointment, ClusterState, Command, Created, MemberInfo};
+use regent_core::state::{ClusterIdentity, ClusterState, Command, MemberInfo, PromotionDecision, PromotionReason};
 use regent_core::{EngineKind, Epoch, MemberId, Position, Settings};
 
-/// No command ends the process, and each state can be stored and opened.
+/// No command may panic, and the resulting state must survive serialization.
 pub(crate) fn run(bytes: &[u8]) {
     let mut state = ClusterState::default();
     for line in bytes.split(|byte| *byte == b'\n') {
@@ -20,18 +20,19 @@ pub(crate) fn run(bytes: &[u8]) {
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let info = |name: &str| MemberInfo { name: name.to_owned(), database_address: "a:1".to_owned(), ..MemberInfo::default() };
     let members: BTreeMap<_, _> = [1, 2, 3].map(|id| (MemberId(id), info(&format!("m{id}")))).into();
-    let created = Created { name: "c".to_owned(), cluster_id: "x".to_owned(), generation: 1, engine: EngineKind::Mariadb };
-    let floor = |text: &str| text.parse().map(Position::Mariadb).expect("GTIDs");
-    let appoint = |member, epoch, version, text| {
-        Command::Appoint(Appointment {
+    let created =
+        ClusterIdentity { name: "c".to_owned(), cluster_id: "x".to_owned(), generation: 1, engine: EngineKind::Mariadb };
+    let position = |text: &str| text.parse().map(Position::Mariadb).expect("GTIDs");
+    let promote = |member, epoch, version, text| {
+        Command::Appoint(PromotionDecision {
             member: MemberId(member),
             epoch: Epoch(epoch),
             sync_version: version,
-            floor: floor(text),
+            floor: position(text),
             origin: "1".to_owned(),
             system_id: String::new(),
             answered: BTreeSet::from([MemberId(3)]),
-            reason: AppointReason::Crash,
+            reason: PromotionReason::Crash,
             why: String::new(),
             in_vain: 0,
             at_ms: 5,
@@ -45,10 +46,10 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let histories = [
         vec![
             create.clone(),
-            appoint(1, 0, 0, ""),
+            promote(1, 0, 0, ""),
             Command::Serving { member: MemberId(1), epoch: Epoch(1), phases_ms: BTreeMap::from([("frozen".to_owned(), 1.5)]) },
-            Command::Vacate { member: MemberId(1), epoch: Epoch(1), reason: "r".to_owned(), position: Some(floor("0-1-7")) },
-            appoint(2, 1, 1, "0-1-7"),
+            Command::Vacate { member: MemberId(1), epoch: Epoch(1), reason: "r".to_owned(), position: Some(position("0-1-7")) },
+            promote(2, 1, 1, "0-1-7"),
         ],
         vec![
             create,

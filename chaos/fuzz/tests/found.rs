@@ -1,4 +1,4 @@
-//! What was found: inputs that once upset a reader.
+//! Regression tests: fuzz inputs that once broke a parser.
 
 use regent_fuzz::TARGETS;
 
@@ -8,21 +8,21 @@ fn run(name: &str, input: &str) {
 }
 
 #[test]
-fn a_member_goes_on_alone_at_the_end_of_all_numbers() {
-    let last = "18446744073709551615";
+fn quorum_loss_recovery_handles_max_generation_and_member_id() {
+    let max = "18446744073709551615";
     let member = r#"{"name": "m", "peer_address": "", "api_address": "", "database_address": "a:1"}"#;
-    let created = format!(r#"{{"name": "c", "cluster_id": "x", "generation": {last}, "engine": "mysql"}}"#);
-    let create = format!(r#"{{"create": {{"created": {created}, "settings": {{}}, "members": {{"{last}": {member}}}}}}}"#);
-    run("state", &format!("{create}\n{{\"go_on_alone\": {{\"member\": {last}}}}}"));
+    let created = format!(r#"{{"name": "c", "cluster_id": "x", "generation": {max}, "engine": "mysql"}}"#);
+    let create = format!(r#"{{"create": {{"created": {created}, "settings": {{}}, "members": {{"{max}": {member}}}}}}}"#);
+    run("state", &format!("{create}\n{{\"go_on_alone\": {{\"member\": {max}}}}}"));
 }
 
 #[test]
-fn a_clients_statement_in_the_servers_last_words() {
+fn client_statement_in_server_log_sets_no_parameter() {
     run("words", "STATEMENT:  fsync = 1 is a lower setting than on the primary server, where its value was 0.\n");
 }
 
 #[test]
-fn more_transactions_than_can_be_counted() {
+fn huge_gtid_sets_do_not_overflow_transaction_count() {
     let uuid = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
     run("positions", &format!("{uuid}:1-9223372036854775807:t:1-9223372036854775807:u:1-2\n{uuid}:1"));
     run("positions", &format!("{uuid}:1-18446744073709551615\n"));
@@ -30,11 +30,11 @@ fn more_transactions_than_can_be_counted() {
 }
 
 #[test]
-fn a_raft_log_at_the_end_of_all_numbers() {
-    let last = "18446744073709551615";
-    let id = format!(r#"{{"leader_id": 3, "index": {last}}}"#);
+fn raft_log_handles_max_index() {
+    let max = "18446744073709551615";
+    let id = format!(r#"{{"leader_id": 3, "index": {max}}}"#);
     let purged = format!(r#"purged {{"v": 1, "data": {id}}}"#);
-    let entry = format!(r#"{last} {{"v": 1, "data": {{"log_id": {id}, "payload": "Blank"}}}}"#);
+    let entry = format!(r#"{max} {{"v": 1, "data": {{"log_id": {id}, "payload": "Blank"}}}}"#);
     run("raft_log", &purged);
     run("raft_log", &entry);
     run("raft_log", &format!("{purged}\n{entry}"));

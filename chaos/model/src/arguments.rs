@@ -3,7 +3,6 @@
 use crate::options::Bounds;
 use crate::safeguard::{Part, Safeguard};
 
-/// What `--help` prints.
 pub const HELP: &str = "\
 Explores the models of Regent's protocol. Exit code 0: everything within the bounds was seen and nothing is broken; 1: a
 counter-example, or too many states; 2: wrong arguments.
@@ -27,59 +26,50 @@ counter-example, or too many states; 2: wrong arguments.
   --json                 one JSON object a model
   --list                 the safeguards";
 
-/// States at which a run is given up.
-const STATES: usize = 100_000_000;
+const DEFAULT_MAX_STATES: usize = 100_000_000;
 
-/// What was asked for.
 #[derive(Clone, Debug)]
 pub struct Arguments {
-    /// How far to go.
     pub bounds: Bounds,
-    /// One model only.
+    /// Explore only this model.
     pub part: Option<Part>,
-    /// What is switched off.
+    /// Disabled safeguards.
     pub without: Vec<Safeguard>,
-    /// States at which it gives up.
-    pub states: usize,
-    /// Whether it asks for progress.
-    pub progress: bool,
-    /// Whether it prints JSON.
+    pub max_states: usize,
+    /// Also check liveness.
+    pub liveness: bool,
     pub json: bool,
-    /// Whether it only lists the safeguards.
+    /// Only list the safeguards.
     pub list: bool,
-    /// Whether it only prints the help.
     pub help: bool,
 }
 
-/// Reads the arguments, in their order.
-///
-/// # Errors
-/// What is wrong with which.
-pub fn parse(words: impl Iterator<Item = String>) -> Result<Arguments, String> {
+/// Parses the arguments in order, so later ones override earlier ones.
+pub fn parse(args: impl Iterator<Item = String>) -> Result<Arguments, String> {
     let mut arguments = Arguments {
         bounds: Bounds::small(),
         part: None,
         without: Vec::new(),
-        states: STATES,
-        progress: false,
+        max_states: DEFAULT_MAX_STATES,
+        liveness: false,
         json: false,
         list: false,
         help: false,
     };
-    let mut words = words;
-    while let Some(word) = words.next() {
-        match word.as_str() {
+    let mut args = args;
+    while let Some(flag) = args.next() {
+        match flag.as_str() {
             "--shorten" => arguments.bounds.shorten = true,
             "--sole-voter" => arguments.bounds.sole_voter = true,
             "--memory" => arguments.bounds.memory = true,
             "--visible" => arguments.bounds.visible = true,
-            "--progress" => arguments.progress = true,
+            "--progress" => arguments.liveness = true,
             "--json" => arguments.json = true,
             "--list" => arguments.list = true,
             "--help" | "-h" => arguments.help = true,
             _ => {
-                let value = words.next().ok_or_else(|| format!("{word}: unknown, or its value is missing"))?;
-                take(&mut arguments, &word, &value)?;
+                let value = args.next().ok_or_else(|| format!("{flag}: unknown, or its value is missing"))?;
+                set_option(&mut arguments, &flag, &value)?;
             }
         }
     }
@@ -87,13 +77,13 @@ pub fn parse(words: impl Iterator<Item = String>) -> Result<Arguments, String> {
     Ok(arguments)
 }
 
-fn take(arguments: &mut Arguments, name: &str, value: &str) -> Result<(), String> {
-    let wrong = || format!("{name} {value}: not a value that it takes");
+fn set_option(arguments: &mut Arguments, name: &str, value: &str) -> Result<(), String> {
+    let invalid = || format!("{name} {value}: not a value that it takes");
     match name {
-        "--part" => arguments.part = Some(Part::named(value).ok_or_else(wrong)?),
-        "--states" => arguments.states = value.parse().map_err(|_| wrong())?,
+        "--part" => arguments.part = Some(Part::from_name(value).ok_or_else(invalid)?),
+        "--states" => arguments.max_states = value.parse().map_err(|_| invalid())?,
         "--without" => {
-            let safeguard = Safeguard::named(value).ok_or_else(|| format!("{value}: no such safeguard, see --list"))?;
+            let safeguard = Safeguard::from_name(value).ok_or_else(|| format!("{value}: no such safeguard, see --list"))?;
             arguments.without.push(safeguard);
             (arguments.bounds, arguments.part) = (safeguard.bounds(), Some(safeguard.part()));
         }
@@ -110,7 +100,7 @@ fn take(arguments: &mut Arguments, name: &str, value: &str) -> Result<(), String
                 "--requests" => &mut bounds.requests,
                 _ => return Err(format!("{name}: unknown")),
             };
-            *bound = value.parse().map_err(|_| wrong())?;
+            *bound = value.parse().map_err(|_| invalid())?;
         }
     }
     Ok(())
@@ -120,20 +110,20 @@ fn take(arguments: &mut Arguments, name: &str, value: &str) -> Result<(), String
 mod tests {
     use super::*;
 
-    fn of(line: &str) -> Result<Arguments, String> {
+    fn parse_line(line: &str) -> Result<Arguments, String> {
         parse(line.split_whitespace().map(str::to_owned))
     }
 
     #[test]
-    fn a_safeguard_brings_its_bounds_and_its_model_and_bounds_that_follow_replace_them() {
-        let arguments = of("--without answers-exceed-set-minus-acks --writes 2").expect("valid");
+    fn without_flag_selects_model_and_bounds_that_later_flags_override() {
+        let arguments = parse_line("--without answers-exceed-set-minus-acks --writes 2").expect("valid");
         assert_eq!((arguments.bounds.members, arguments.bounds.writes), (4, 2));
         assert_eq!(arguments.part, Some(Part::Data));
     }
 
     #[test]
-    fn what_does_not_fit_is_named() {
-        for (line, part) in [
+    fn error_names_the_invalid_argument() {
+        for (line, expected) in [
             ("--members 9", "--members 9"),
             ("--without luck", "luck"),
             ("--luck 1", "--luck"),
@@ -141,8 +131,8 @@ mod tests {
             ("--writes many", "--writes many"),
             ("--part time", "--part time"),
         ] {
-            let message = of(line).expect_err(line);
-            assert!(message.contains(part), "{line}: {message}");
+            let message = parse_line(line).expect_err(line);
+            assert!(message.contains(expected), "{line}: {message}");
         }
     }
 }

@@ -1,25 +1,25 @@
-//! Where acknowledged writes are: sync set, floor, freeze, appointment, rejoin (docs/development/failover-protocol.md).
+//! Model of durability: sync set, minimum promotion position, freeze, promotion and rejoin (docs/development/failover-protocol.md).
 //!
 //! ```text
 //!   coordinator ──ballot──► Freeze / Follow / Promote ──► members (record, server, history)
-//!        │ answers ◄──────────────────────────────────────────┘
+//!        │ replies ◄──────────────────────────────────────────┘
 //!        └─ Appoint ─┐
 //!   primary ─SetSync─┴─► Raft: one atomic log, compare-and-swap
 //! ```
 //!
-//! Two abstractions. *The lease is right*: an epoch whose holder may still write is not called over; the model [`crate::lease`]
-//! answers for that. *Clients are told at once*: a write counts as acknowledged at the first instant at which it could be; the
-//! acknowledgements decide nothing, so that this is the worst case.
+//! The model makes two assumptions. *The lease is correct*: no epoch is declared over while its primary may still write.
+//! [`crate::lease`] checks that. *Clients are acknowledged immediately*: a write counts as acknowledged as early as possible. No
+//! decision depends on the acknowledgements, so this is the worst case.
 //!
-//! Orders and proposals may be late, lost, doubled and in any order: an order can be delivered as long as a member would obey
-//! it, an answer may be left out of what is counted.
+//! Orders and proposals may be delayed, lost, duplicated and reordered. An order can be delivered for as long as a member would
+//! accept it, and any reply may go uncounted.
 
 mod coordinator;
 mod describe;
-mod follow;
 mod invariants;
 mod orders;
 mod primary;
+mod replica;
 mod state;
 
 pub use state::Data;
@@ -28,51 +28,46 @@ use crate::explore::{Model, Step};
 use crate::options::Bounds;
 use crate::safeguard::Safeguards;
 
-/// The model of the data.
 #[derive(Clone, Copy, Debug)]
 pub struct DataModel {
-    /// How far it goes.
     pub bounds: Bounds,
-    /// What is switched on.
     pub safeguards: Safeguards,
 }
 
-/// The steps that are being gathered of one state.
+/// The transitions out of one state.
 pub(crate) type Steps = Vec<Step<Data>>;
-
-// === impl Model ===
 
 impl Model for DataModel {
     type State = Data;
 
     fn initial(&self) -> Data {
-        Data::first(&self.bounds)
+        Data::initial(&self.bounds)
     }
 
     fn steps(&self, state: &Data) -> Steps {
         let mut steps = Steps::with_capacity(32);
-        self.coordinate(state, &mut steps);
+        self.coordinator_steps(state, &mut steps);
         for member in 0..self.bounds.databases() {
-            self.obey(state, member, &mut steps);
-            self.replicate(state, member, &mut steps);
-            self.serve(state, member, &mut steps);
+            self.order_steps(state, member, &mut steps);
+            self.replica_steps(state, member, &mut steps);
+            self.primary_steps(state, member, &mut steps);
         }
         for step in &mut steps {
-            self.settle(&mut step.next);
+            self.normalize(&mut step.next);
         }
         steps
     }
 
-    fn broken(&self, state: &Data) -> Option<&'static str> {
-        invariants::broken(self, state)
+    fn violated(&self, state: &Data) -> Option<&'static str> {
+        invariants::violated(self, state)
     }
 
-    fn twins(&self, state: &Data) -> Vec<Data> {
-        state.twins(&self.bounds)
+    fn symmetries(&self, state: &Data) -> Vec<Data> {
+        state.symmetries(&self.bounds)
     }
 
-    fn is_well(&self, state: &Data) -> bool {
-        invariants::is_well(self, state)
+    fn is_recovered(&self, state: &Data) -> bool {
+        invariants::is_recovered(self, state)
     }
 
     fn describe(&self, state: &Data) -> String {

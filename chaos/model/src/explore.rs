@@ -1,4 +1,4 @@
-//! Breadth-first exploration of a model: every state that can be reached, each once, the shortest way first.
+//! Breadth-first exploration of a model. It visits each reachable state once, by a shortest path.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -9,133 +9,123 @@ use crate::fingerprint::fingerprint;
 
 /// A system of states and actions.
 pub trait Model {
-    /// One state of everything.
     type State: Copy + Hash;
 
-    /// Where all runs begin.
     fn initial(&self) -> Self::State;
 
-    /// Everything that can happen in `state`: its description is only made when a trace is printed.
+    /// All transitions out of `state`.
     fn steps(&self, state: &Self::State) -> Vec<Step<Self::State>>;
 
-    /// The predicates that must hold in each state: the name of one that does not.
-    fn broken(&self, state: &Self::State) -> Option<&'static str>;
+    /// The name of an invariant that `state` violates.
+    fn violated(&self, state: &Self::State) -> Option<&'static str>;
 
-    /// States that differ only in the names of members; the first is `state` itself.
-    fn twins(&self, state: &Self::State) -> Vec<Self::State>;
+    /// States that differ only by a permutation of the members. The first is `state` itself.
+    fn symmetries(&self, state: &Self::State) -> Vec<Self::State>;
 
-    /// Whether the cluster is well here, or has used up a bound, so that nothing can be asked of it.
-    fn is_well(&self, state: &Self::State) -> bool;
+    /// The goal of the liveness check: the cluster has a writable primary, or has reached a bound and is exempt.
+    fn is_recovered(&self, state: &Self::State) -> bool;
 
-    /// A state in a few words, for a trace.
+    /// A short description for a trace.
     fn describe(&self, state: &Self::State) -> String;
 }
 
-/// One thing that can happen.
+/// One state transition.
 #[derive(Clone, Debug)]
 pub struct Step<State> {
-    /// What, in words.
-    pub what: What,
-    /// Whether it is a fault, or an act that no cluster in need depends on: progress must be possible without it.
+    pub label: Label,
+    /// A fault or an optional action. Recovery must be possible without such steps.
     pub fault: bool,
-    /// What follows.
     pub next: State,
 }
 
-/// The words of a step: a sentence with members and numbers put in only when it is printed.
+/// The description of a step. It is formatted only when a trace is printed.
 #[derive(Clone, Copy, Debug)]
-pub struct What {
-    /// `{m}` stands for the member, `{n}` for the number.
-    pub sentence: &'static str,
-    /// The member.
+pub struct Label {
+    /// `{m}` stands for `member`, `{n}` for `number`, and `{o}` for `number` as a member's letter.
+    pub template: &'static str,
     pub member: u8,
-    /// The number: an epoch, a ballot, another member.
+    /// An epoch, a ballot or another member.
     pub number: u8,
 }
 
 /// Limits of one exploration.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Stop after so many states.
-    pub states: usize,
-    /// Also ask whether the cluster can become well again from everywhere. Costs memory.
-    pub progress: bool,
-    /// Print a line about every so many states.
-    pub every: Option<usize>,
+    pub max_states: usize,
+    /// Also check that the cluster can recover from every state. Needs more memory.
+    pub liveness: bool,
+    /// The number of states between progress lines.
+    pub log_every: Option<usize>,
 }
 
 /// What an exploration found.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// Different states.
+    /// The number of distinct states.
     pub states: usize,
-    /// Steps taken, those to known states included.
+    /// The number of transitions, including those to known states.
     pub steps: usize,
-    /// The longest shortest way to a state.
+    /// The greatest distance of any state from the initial state.
     pub depth: usize,
-    /// Whether all states within the bounds were seen.
+    /// Whether all states within the bounds were visited.
     pub complete: bool,
-    /// How long it took.
-    pub took: Duration,
-    /// What is broken, and the shortest way there.
+    pub elapsed: Duration,
+    /// The violated predicate, with a shortest counterexample.
     pub violation: Option<Violation>,
 }
 
-/// A broken predicate.
 #[derive(Clone, Debug)]
 pub struct Violation {
-    /// Its name.
     pub predicate: &'static str,
-    /// Each act, and the state after it.
+    /// Each action, and the state after it.
     pub trace: Vec<(String, String)>,
 }
 
-/// Fingerprints are mixed already.
+/// Fingerprints are already hashes.
 #[derive(Default)]
-struct AsIs(u64);
+struct IdentityHasher(u64);
 
-type Seen = HashMap<u64, u32, BuildHasherDefault<AsIs>>;
+type StateIds = HashMap<u64, u32, BuildHasherDefault<IdentityHasher>>;
 
-/// What is known of the graph.
+/// The explored part of the state graph. States are numbered in order of discovery.
 struct Graph<'a, M: Model> {
     model: &'a M,
-    seen: Seen,
-    prints: Vec<u64>,
+    ids: StateIds,
+    hashes: Vec<u64>,
     parents: Vec<u32>,
-    well: Vec<bool>,
+    recovered: Vec<bool>,
     edges: Vec<(u32, u32)>,
 }
 
-/// Explores `model`.
 pub fn explore<M: Model>(model: &M, limits: Limits) -> Outcome {
-    let began = Instant::now();
+    let started = Instant::now();
     let mut graph = Graph::new(model);
     let first = model.initial();
-    graph.note(&first, 0, limits.progress);
-    let mut outcome = Outcome { states: 1, steps: 0, depth: 0, complete: false, took: Duration::ZERO, violation: None };
+    graph.insert(&first, 0, limits.liveness);
+    let mut outcome = Outcome { states: 1, steps: 0, depth: 0, complete: false, elapsed: Duration::ZERO, violation: None };
     let mut level = vec![(0_u32, first)];
     'levels: while !level.is_empty() {
         let mut next_level = Vec::new();
-        for (number, state) in &level {
+        for (id, state) in &level {
             for step in model.steps(state) {
                 outcome.steps += 1;
-                let (to, is_new) = graph.note(&step.next, *number, limits.progress);
-                if limits.progress && !step.fault {
-                    graph.edges.push((*number, to));
+                let (to, is_new) = graph.insert(&step.next, *id, limits.liveness);
+                if limits.liveness && !step.fault {
+                    graph.edges.push((*id, to));
                 }
                 if !is_new {
                     continue;
                 }
-                if let Some(predicate) = model.broken(&step.next) {
+                if let Some(predicate) = model.violated(&step.next) {
                     outcome.violation = Some(Violation { predicate, trace: graph.trace(to) });
                     break 'levels;
                 }
                 next_level.push((to, step.next));
-                if limits.every.is_some_and(|every| graph.prints.len().is_multiple_of(every)) {
-                    eprintln!("{} states, depth {}, {:.0?}", graph.prints.len(), outcome.depth + 1, began.elapsed());
+                if limits.log_every.is_some_and(|every| graph.hashes.len().is_multiple_of(every)) {
+                    eprintln!("{} states, depth {}, {:.0?}", graph.hashes.len(), outcome.depth + 1, started.elapsed());
                 }
             }
-            if graph.prints.len() >= limits.states {
+            if graph.hashes.len() >= limits.max_states {
                 break 'levels;
             }
         }
@@ -143,47 +133,52 @@ pub fn explore<M: Model>(model: &M, limits: Limits) -> Outcome {
         outcome.complete = next_level.is_empty();
         level = next_level;
     }
-    if outcome.complete && limits.progress {
-        outcome.violation = graph.stuck().map(|at| Violation { predicate: "can_become_well_again", trace: graph.trace(at) });
+    if outcome.complete && limits.liveness {
+        outcome.violation = graph.dead_end().map(|at| Violation { predicate: "can_become_well_again", trace: graph.trace(at) });
     }
-    (outcome.states, outcome.took) = (graph.prints.len(), began.elapsed());
+    (outcome.states, outcome.elapsed) = (graph.hashes.len(), started.elapsed());
     outcome
 }
 
-// === impl Graph ===
-
 impl<'a, M: Model> Graph<'a, M> {
     fn new(model: &'a M) -> Self {
-        Self { model, seen: Seen::default(), prints: Vec::new(), parents: Vec::new(), well: Vec::new(), edges: Vec::new() }
+        Self {
+            model,
+            ids: StateIds::default(),
+            hashes: Vec::new(),
+            parents: Vec::new(),
+            recovered: Vec::new(),
+            edges: Vec::new(),
+        }
     }
 
-    fn print(&self, state: &M::State) -> u64 {
-        self.model.twins(state).iter().map(fingerprint).min().unwrap_or_default()
+    fn canonical_hash(&self, state: &M::State) -> u64 {
+        self.model.symmetries(state).iter().map(fingerprint).min().unwrap_or_default()
     }
 
-    /// The number of a state, and whether it is new.
-    fn note(&mut self, state: &M::State, parent: u32, progress: bool) -> (u32, bool) {
-        let print = self.print(state);
-        let number = u32::try_from(self.prints.len()).unwrap_or(u32::MAX);
-        match self.seen.entry(print) {
+    /// Returns the state's ID, and whether the state is new.
+    fn insert(&mut self, state: &M::State, parent: u32, liveness: bool) -> (u32, bool) {
+        let hash = self.canonical_hash(state);
+        let id = u32::try_from(self.hashes.len()).unwrap_or(u32::MAX);
+        match self.ids.entry(hash) {
             Entry::Occupied(known) => (*known.get(), false),
-            Entry::Vacant(free) => {
-                free.insert(number);
-                self.prints.push(print);
+            Entry::Vacant(entry) => {
+                entry.insert(id);
+                self.hashes.push(hash);
                 self.parents.push(parent);
-                if progress {
-                    self.well.push(self.model.is_well(state));
+                if liveness {
+                    self.recovered.push(self.model.is_recovered(state));
                 }
-                (number, true)
+                (id, true)
             }
         }
     }
 
-    /// The first state from which no well one can be reached without a further fault: backwards from the well ones.
-    fn stuck(&mut self) -> Option<u32> {
+    /// The first state that cannot recover without a further fault. Searches backwards from the recovered states.
+    fn dead_end(&mut self) -> Option<u32> {
         self.edges.sort_unstable_by_key(|(_, to)| *to);
-        let mut reached = self.well.clone();
-        let mut queue: Vec<u32> = (0..).zip(&reached).filter(|(_, well)| **well).map(|(number, _)| number).collect();
+        let mut reached = self.recovered.clone();
+        let mut queue: Vec<u32> = (0..).zip(&reached).filter(|(_, recovered)| **recovered).map(|(id, _)| id).collect();
         while let Some(to) = queue.pop() {
             let first = self.edges.partition_point(|(_, other)| *other < to);
             for (from, _) in self.edges[first..].iter().take_while(|(_, other)| *other == to) {
@@ -192,54 +187,51 @@ impl<'a, M: Model> Graph<'a, M> {
                 }
             }
         }
-        (0..).zip(&reached).find(|(_, reached)| !**reached).map(|(number, _)| number)
+        (0..).zip(&reached).find(|(_, reached)| !**reached).map(|(id, _)| id)
     }
 
-    /// The way to a state, walked again from the beginning.
+    /// Replays the path from the initial state to `to`.
     fn trace(&self, to: u32) -> Vec<(String, String)> {
-        let mut way = vec![to];
-        while let Some(last) = way.last().copied().filter(|last| *last != 0) {
-            way.push(self.parents[last as usize]);
+        let mut path = vec![to];
+        while let Some(last) = path.last().copied().filter(|last| *last != 0) {
+            path.push(self.parents[last as usize]);
         }
         let mut state = self.model.initial();
         let mut trace = vec![("in the beginning".to_owned(), self.model.describe(&state))];
-        for number in way.iter().rev().skip(1) {
-            let wanted = self.prints[*number as usize];
-            let Some(step) = self.model.steps(&state).into_iter().find(|step| self.print(&step.next) == wanted) else { break };
+        for id in path.iter().rev().skip(1) {
+            let wanted = self.hashes[*id as usize];
+            let Some(step) = self.model.steps(&state).into_iter().find(|step| self.canonical_hash(&step.next) == wanted) else {
+                break;
+            };
             state = step.next;
-            trace.push((step.what.to_string(), self.model.describe(&state)));
+            trace.push((step.label.to_string(), self.model.describe(&state)));
         }
         trace
     }
 }
 
-// === impl What ===
-
-impl What {
-    /// A sentence of a member and a number.
+impl Label {
     #[must_use]
-    pub fn new(sentence: &'static str, member: usize, number: u8) -> Self {
-        Self { sentence, member: u8::try_from(member).unwrap_or(u8::MAX), number }
+    pub fn new(template: &'static str, member: usize, number: u8) -> Self {
+        Self { template, member: u8::try_from(member).unwrap_or(u8::MAX), number }
     }
 }
 
-/// A member's letter.
+/// A member's name in traces: A, B, and so on.
 #[must_use]
 pub fn letter(member: u8) -> char {
     char::from(b'A' + member.min(25))
 }
 
-impl std::fmt::Display for What {
+impl std::fmt::Display for Label {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let text = self.sentence.replace("{m}", &letter(self.member).to_string());
+        let text = self.template.replace("{m}", &letter(self.member).to_string());
         let text = text.replace("{n}", &self.number.to_string());
         f.write_str(&text.replace("{o}", &letter(self.number).to_string()))
     }
 }
 
-// === impl AsIs ===
-
-impl Hasher for AsIs {
+impl Hasher for IdentityHasher {
     fn write(&mut self, bytes: &[u8]) {
         for byte in bytes {
             self.0 = self.0.rotate_left(8) ^ u64::from(*byte);

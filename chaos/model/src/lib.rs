@@ -1,11 +1,11 @@
-//! Exhaustive, bounded models of the protocol: all orders of all events, within bounds, on a few members.
+//! Exhaustive models of the protocol. They explore every order of events on a few members, within bounds.
 //!
-//! Two models, because time and data multiply: [`lease`] has clocks, grants and no data; [`data`] has histories, the sync set
-//! and promises, and takes it as given that the lease is right. Both are explored breadth first ([`explore`]), so that a
-//! counter-example is a shortest one. Each safeguard ([`safeguard`]) can be switched off; then a counter-example must be found.
+//! Time and data have separate models, because their state counts would multiply. [`lease`] has clocks and grants. [`data`] has
+//! histories, the sync set and freezes, and assumes that the lease is correct. The search is breadth first ([`explore`]), so it
+//! finds a shortest counterexample. Disabling any safeguard ([`safeguard`]) must produce one.
 //!
-//! A model is written from the protocol, not from the code: it tells whether the protocol is right. Whether the code is the
-//! protocol is what `chaos/sim` looks at, which runs the code.
+//! The models are written from the protocol, not from the code, and check the protocol itself. `chaos/sim` runs the real code to
+//! check that it follows the protocol.
 
 pub mod arguments;
 pub mod data;
@@ -22,7 +22,7 @@ pub use lease::LeaseModel;
 pub use options::Bounds;
 pub use safeguard::{Part, Safeguard, Safeguards};
 
-/// Explores the model that has this part of the protocol.
+/// Explores the model of `part`.
 #[must_use]
 pub fn check(part: Part, bounds: Bounds, safeguards: Safeguards, limits: Limits) -> Outcome {
     match part {

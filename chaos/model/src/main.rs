@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use regent_model::arguments::{Arguments, HELP, parse};
 use regent_model::{Limits, Part, Safeguard, Safeguards, check, report};
 
-/// A line of progress every so many states.
-const EVERY: usize = 500_000;
+/// The number of states between progress lines.
+const LOG_EVERY: usize = 500_000;
 
 fn main() -> ExitCode {
     match parse(std::env::args().skip(1)) {
@@ -25,22 +25,22 @@ fn run(arguments: &Arguments) -> ExitCode {
     }
     if arguments.list {
         for safeguard in Safeguard::ALL {
-            println!("{:32} {:5} {}", safeguard.name(), safeguard.part().name(), safeguard.says().trim());
+            println!("{:32} {:5} {}", safeguard.name(), safeguard.part().name(), safeguard.description().trim());
         }
         return ExitCode::SUCCESS;
     }
     let safeguards = arguments.without.iter().fold(Safeguards::ALL, |all, off| all.without(*off));
-    let every = (!arguments.json).then_some(EVERY);
-    let limits = Limits { states: arguments.states, progress: arguments.progress, every };
-    let mut clean = true;
+    let log_every = (!arguments.json).then_some(LOG_EVERY);
+    let limits = Limits { max_states: arguments.max_states, liveness: arguments.liveness, log_every };
+    let mut passed = true;
     for part in [Part::Data, Part::Lease] {
         if arguments.part.is_some_and(|only| only != part) {
             continue;
         }
         let outcome = check(part, arguments.bounds, safeguards, limits);
-        clean &= outcome.violation.is_none() && outcome.complete;
+        passed &= outcome.violation.is_none() && outcome.complete;
         let text = if arguments.json { report::json(part, &outcome) } else { report::text(part, &outcome) };
         println!("{text}");
     }
-    if clean { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

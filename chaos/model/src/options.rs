@@ -1,40 +1,37 @@
-//! How far a model goes.
+//! The bounds of an exploration.
 
-/// Bounds of the models.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// Members, 2 to 4. Two are joined by a witness, which only votes.
+    /// 2 to 4. A cluster of two also has a witness, which only votes.
     pub members: u8,
-    /// Writes of clients, at most 4.
+    /// Client writes, at most 4.
     pub writes: u8,
-    /// The newest epoch.
+    /// The highest epoch.
     pub epochs: u8,
-    /// Crashes of servers and agents, and copies.
+    /// The total of server crashes, agent crashes and reclones.
     pub crashes: u8,
     /// Changes of coordinator.
     pub elections: u8,
-    /// The newest ballot, at most 7.
+    /// The highest ballot, at most 7.
     pub ballots: u8,
-    /// The newest sync version that a primary proposes on.
+    /// The sync version at which a primary stops proposing changes.
     pub versions: u8,
-    /// Requests for a lease that a member has under way, 1 or 2.
+    /// Lease requests in flight per member, 1 or 2.
     pub requests: u8,
-    /// Whether a person may shorten the lease.
+    /// Whether an operator may shorten the lease.
     pub shorten: bool,
     /// Whether the cluster starts with one voter and grows.
     pub sole_voter: bool,
-    /// Members that may not be promoted: a bit each.
+    /// A bit mask of the members that must not be promoted.
     pub nofailover: u8,
-    /// Whether replicas acknowledge what only their machine's memory has, and machines lose that.
+    /// Whether replicas acknowledge unsynced writes, which a power failure can lose.
     pub memory: bool,
-    /// Judge only by what clients can see: lost writes, two writers. Longer counter-examples.
+    /// Check only what clients can observe: lost writes and two writers. Gives longer counterexamples.
     pub visible: bool,
 }
 
-// === impl Bounds ===
-
 impl Bounds {
-    /// Where most counter-examples are.
+    /// Bounds that are enough for most counterexamples.
     #[must_use]
     pub fn small() -> Self {
         Self {
@@ -60,10 +57,7 @@ impl Bounds {
         usize::from(self.members)
     }
 
-    /// Whether they fit into a state.
-    ///
-    /// # Errors
-    /// Which one does not.
+    /// Checks that the bounds fit the fixed-size state.
     pub fn check(&self) -> Result<(), String> {
         let limits = [
             ("members", self.members, 2, 4),
@@ -72,7 +66,7 @@ impl Bounds {
             ("ballots", self.ballots, 1, 7),
             ("requests", self.requests, 1, 2),
         ];
-        let outside = limits.iter().find(|(_, value, least, most)| value < least || value > most);
-        outside.map_or(Ok(()), |(name, value, least, most)| Err(format!("--{name} {value}: {least} to {most} are possible")))
+        let invalid = limits.iter().find(|(_, value, min, max)| value < min || value > max);
+        invalid.map_or(Ok(()), |(name, value, min, max)| Err(format!("--{name} {value}: {min} to {max} are possible")))
     }
 }

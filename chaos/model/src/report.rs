@@ -1,18 +1,18 @@
-//! What a run found, for people and for programs.
+//! Formats the outcome of an exploration as text or JSON.
 
 use std::fmt::Write as _;
 
 use crate::explore::Outcome;
 use crate::safeguard::Part;
 
-/// Figures, and the counter-example, an act a line.
+/// The counterexample, action by action, followed by statistics.
 #[must_use]
 pub fn text(part: Part, outcome: &Outcome) -> String {
     let mut text = String::new();
     if let Some(violation) = &outcome.violation {
         let _ = writeln!(text, "{} is broken after {} steps:", violation.predicate, violation.trace.len() - 1);
-        for (number, (act, state)) in violation.trace.iter().enumerate() {
-            let _ = writeln!(text, "{number:3}. {act}\n       {state}");
+        for (number, (action, state)) in violation.trace.iter().enumerate() {
+            let _ = writeln!(text, "{number:3}. {action}\n       {state}");
         }
     }
     let verdict = match (&outcome.violation, outcome.complete) {
@@ -20,23 +20,23 @@ pub fn text(part: Part, outcome: &Outcome) -> String {
         (None, true) => "all states seen, nothing is broken".to_owned(),
         (None, false) => "given up before all states were seen".to_owned(),
     };
-    let Outcome { states, steps, depth, took, .. } = outcome;
+    let Outcome { states, steps, depth, elapsed: took, .. } = outcome;
     let _ = write!(text, "{}: {states} states, {steps} steps, depth {depth}, {took:.1?}: {verdict}", part.name());
     text
 }
 
-/// The same as one JSON object.
+/// The outcome as one JSON object.
 #[must_use]
 pub fn json(part: Part, outcome: &Outcome) -> String {
     let violation = outcome.violation.as_ref().map_or_else(
         || "null".to_owned(),
         |violation| {
-            let acts: Vec<String> = violation
+            let actions: Vec<String> = violation
                 .trace
                 .iter()
-                .map(|(act, state)| format!("{{\"act\":{},\"state\":{}}}", quoted(act), quoted(state)))
+                .map(|(action, state)| format!("{{\"act\":{},\"state\":{}}}", quoted(action), quoted(state)))
                 .collect();
-            format!("{{\"predicate\":{},\"trace\":[{}]}}", quoted(violation.predicate), acts.join(","))
+            format!("{{\"predicate\":{},\"trace\":[{}]}}", quoted(violation.predicate), actions.join(","))
         },
     );
     format!(
@@ -46,7 +46,7 @@ pub fn json(part: Part, outcome: &Outcome) -> String {
         outcome.steps,
         outcome.depth,
         outcome.complete,
-        outcome.took.as_secs_f64(),
+        outcome.elapsed.as_secs_f64(),
     )
 }
 

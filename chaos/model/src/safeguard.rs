@@ -1,17 +1,15 @@
-//! The safeguards of the protocol that the models have, each of which can be switched off.
+//! The protocol safeguards in the models. Each can be disabled.
 
 use crate::options::Bounds;
 
 macro_rules! safeguards {
     ($($(#[doc = $doc:literal])+ $variant:ident $name:literal $part:ident [$($field:ident = $value:literal),*];)+) => {
-        /// One safeguard.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Safeguard {
             $($(#[doc = $doc])+ $variant,)+
         }
 
         impl Safeguard {
-            /// All of them.
             pub const ALL: &'static [Self] = &[$(Self::$variant),+];
 
             /// Its name on the command line: `--without NAME`.
@@ -20,29 +18,28 @@ macro_rules! safeguards {
                 match self { $(Self::$variant => $name,)+ }
             }
 
-            /// Which model has it.
             #[must_use]
             pub fn part(self) -> Part {
                 match self { $(Self::$variant => Part::$part,)+ }
             }
 
-            /// The smallest bounds within which its absence is known to show.
+            /// The smallest bounds known to give a counterexample without this safeguard.
             #[must_use]
             #[allow(clippy::needless_update)]
             pub fn bounds(self) -> Bounds {
                 match self { $(Self::$variant => Bounds { $($field: $value,)* ..Bounds::small() },)+ }
             }
 
-            /// What it says.
+            /// The description that `--list` prints.
             #[must_use]
-            pub fn says(self) -> &'static str {
+            pub fn description(self) -> &'static str {
                 match self { $(Self::$variant => concat!($($doc),+),)+ }
             }
         }
     };
 }
 
-/// Which model.
+/// The part of the protocol that a model covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
     /// [`crate::data`].
@@ -52,99 +49,99 @@ pub enum Part {
 }
 
 safeguards! {
-    /// A freeze is durable before it is answered.
+    /// A member makes a freeze durable before it replies.
     FreezeIsDurable "freeze-is-durable" Data [];
-    /// A restarted server attaches to nobody by itself.
+    /// A restarted server does not resume replication by itself.
     ServersStartDetached "servers-start-detached" Data [visible = true];
     /// Orders of an older ballot are refused.
     OrdersCarryBallots "orders-carry-ballots" Data [];
     /// A new coordinator orders nothing before an entry of its own term is applied.
     OwnTermEntryFirst "own-term-entry-first" Data [elections = 1];
-    /// A replacement is not called off while its appointment is undecided.
-    UndecidedAppointIsWaitedFor "undecided-appoint-is-waited-for" Data [];
-    /// An appointment is void once the sync set has changed.
-    AppointChecksSyncVersion "appoint-checks-sync-version" Data [];
-    /// More than `s - k` answers are needed, a majority is not enough.
+    /// A failover is not cancelled while its promotion is pending.
+    AwaitPendingPromotion "undecided-appoint-is-waited-for" Data [];
+    /// A promotion is rejected if the sync set has changed.
+    PromotionChecksVersion "appoint-checks-sync-version" Data [];
+    /// A failover needs more than `s - k` replies (sync set size minus required acks). A majority is not enough.
     AnswersExceedSetMinusAcks "answers-exceed-set-minus-acks" Data [members = 4];
-    /// The receiver stops before the position is told.
+    /// The receiver stops before the member reports its position.
     StopThenReport "stop-then-report" Data [];
-    /// A candidate holds the union of all counted answers, those of members that may not be promoted included.
+    /// A candidate has the union of all counted replies, including those of members that must not be promoted.
     UnionOfAllAnswers "union-of-all-answers" Data [nofailover = 2];
-    /// Nobody who lacks the floor is appointed.
-    FloorIsRequired "floor-is-required" Data [epochs = 3, ballots = 4];
-    /// An appointment records a floor.
-    FloorAtAppoint "floor-at-appoint" Data [epochs = 3, ballots = 4];
-    /// A change of the sync set records a floor.
-    FloorAtSetSync "floor-at-set-sync" Data [];
-    /// A narrower set is in force on the server before it is committed.
+    /// A candidate must have the minimum promotion position.
+    MinPositionRequired "floor-is-required" Data [epochs = 3, ballots = 4];
+    /// A promotion records a minimum promotion position.
+    MinPositionAtPromotion "floor-at-appoint" Data [epochs = 3, ballots = 4];
+    /// A sync set change records a minimum promotion position.
+    MinPositionAtSetSync "floor-at-set-sync" Data [];
+    /// A smaller sync set takes effect on the server before it is committed.
     TightenServerFirst "tighten-server-first" Data [visible = true];
     /// `Degraded` is committed before commits are released.
     CommitThenRelease "commit-then-release" Data [];
-    /// Only a `Degraded` of this agent's own releases commits.
+    /// An agent releases waiting commits only after a `Degraded` that it proposed itself.
     OwnDegradedCommit "own-degraded-commit" Data [crashes = 2, versions = 6];
     /// A member acknowledges only while it is in the sync set.
     OnlyTheSetAcknowledges "only-the-set-acknowledges" Data [visible = true];
-    /// The floor is read after the rule is in force.
-    FloorAfterRule "floor-after-rule" Data [];
-    /// A rule is proved in force before it is committed.
-    RuleIsProved "rule-is-proved" Data [];
+    /// The minimum promotion position is read only after commits have begun to wait for replicas.
+    MinPositionAfterRule "floor-after-rule" Data [];
+    /// The sync rule (the server's wait for replicas) is verified to be in effect before it is committed.
+    SyncRuleVerified "rule-is-proved" Data [];
     /// A member of the sync set discards nothing.
     SetMemberKeepsData "set-member-keeps-data" Data [];
-    /// What a member knows of the sync set never goes back, not by a restart of its agent either.
+    /// A member's view of the sync set never goes back, even after an agent restart.
     ViewNeverGoesBack "view-never-goes-back" Data [crashes = 2, visible = true];
     /// A frozen member discards nothing.
-    PromiseKeepsData "promise-keeps-data" Data [];
-    /// The rule does not change while a proposal is unanswered.
-    OneActAtATime "one-act-at-a-time" Data [visible = true];
-    /// While `Degraded`, only the member that serves is appointed.
+    FrozenKeepsData "promise-keeps-data" Data [];
+    /// The sync rule does not change while a proposal is pending.
+    OneChangeAtATime "one-act-at-a-time" Data [visible = true];
+    /// While `Degraded`, only the current primary can be promoted.
     DegradedRefusesFailover "degraded-refuses-failover" Data [];
-    /// The wait is in force before writes open.
-    RuleBeforeOpen "rule-before-open" Data [epochs = 3, ballots = 4];
-    /// The coordinator counts with the acknowledgements that are committed, not with those that are wished for.
+    /// The wait for replicas takes effect before the server becomes writable.
+    RuleBeforeWrites "rule-before-open" Data [epochs = 3, ballots = 4];
+    /// The coordinator uses the committed number of required acknowledgements, not the desired one.
     CommittedAcksCount "committed-acks-count" Data [];
     /// The removal of a member leaves the sync set as it is.
     RemovalKeepsTheSet "removal-keeps-the-set" Data [visible = true];
     /// The newest epoch that was followed is durable.
     NewestEpochIsDurable "newest-epoch-is-durable" Data [];
-    /// The set of a primary that was one before has all others, whose receivers may never have left it.
+    /// A former primary is promoted with all others in its sync set, because they may still be attached to it.
     ReturningPrimaryCountsAll "returning-primary-counts-all" Data [epochs = 4, ballots = 5];
-    /// What a replica has acknowledged survives its server.
+    /// Writes that a replica has acknowledged survive a crash of its server.
     ReceivedIsDurable "received-is-durable" Data [];
-    /// Whoever has lost its machine's memory is no answer that is counted.
-    ForgetfulAreSilent "forgetful-are-silent" Data [memory = true];
-    /// It counts again once it holds a floor that was read after its loss.
+    /// The reply of a member that lost unsynced writes in a reboot does not count.
+    RebootedNotCounted "forgetful-are-silent" Data [memory = true];
+    /// A rebooted member counts again only when it has caught up with the minimum promotion position.
     CaughtUpFirst "caught-up-first" Data [memory = true];
-    /// No older floor will do.
-    LossBeforeFloor "loss-before-floor" Data [memory = true];
-    /// Whoever has lost its machine's memory since it was chosen is promoted only if it holds the floor still.
-    ForgetfulHoldTheFloor "forgetful-hold-the-floor" Data [memory = true];
-    /// A freeze for older epochs does not keep the member that the state names from being appointed again.
+    /// The position that a rebooted member must reach is read after the reboot.
+    PositionAfterReboot "loss-before-floor" Data [memory = true];
+    /// A candidate that rebooted after its selection is promoted only if it still has the minimum promotion position.
+    RecheckAfterReboot "forgetful-hold-the-floor" Data [memory = true];
+    /// A freeze for an older epoch does not prevent promoting the current primary again.
     OldFreezeIsVoid "old-freeze-is-void" Data [crashes = 0, epochs = 3, ballots = 4, versions = 1];
     /// Clocks differ by less than the margin.
     ClocksWithinMargin "clocks-within-margin" Lease [crashes = 0];
     /// A lease is granted only after a majority has confirmed the leader.
     MajorityConfirms "majority-confirms" Lease [crashes = 0, elections = 1];
-    /// That round starts after the request has arrived.
+    /// The quorum round starts after the lease request has arrived.
     RoundAfterRequest "round-after-request" Lease [crashes = 0, elections = 1];
-    /// The holder counts from the instant it sent the request.
+    /// The holder counts its lease from the time it sent the request.
     DeadlineFromSending "deadline-from-sending" Lease [crashes = 0];
     /// A new leader waits for the grants of its predecessors.
     NewLeaderWaits "new-leader-waits" Lease [crashes = 0, elections = 1];
-    /// That wait begins when the votes are counted.
+    /// A new leader's wait begins when the votes are counted.
     WaitFromVotes "wait-from-votes" Lease [crashes = 0, elections = 1];
-    /// A leader that regains office trusts nothing of its past.
+    /// A re-elected leader does not rely on what it knew in an earlier term.
     LeaderForgets "leader-forgets" Lease [crashes = 0, elections = 2];
     /// A new leader waits for the longest lease of the epoch.
     LongestLeaseCounts "longest-lease-counts" Lease [crashes = 0, elections = 1, shorten = true];
-    /// Nothing is granted while a replacement is under way.
-    NoGrantWhileReplacing "no-grant-while-replacing" Lease [crashes = 0, epochs = 3];
-    /// An epoch that was vacated stays so.
+    /// No lease is granted during a failover.
+    NoGrantInFailover "no-grant-while-replacing" Lease [crashes = 0, epochs = 3];
+    /// A vacated epoch is never resumed.
     VacatedIsFinal "vacated-is-final" Lease [crashes = 0];
-    /// A vacated epoch is durable before it is told.
+    /// A member durably records a vacated epoch before it reports it.
     VacatedIsDurable "vacated-is-durable" Lease [];
-    /// The switch is armed before the first command that could open the server.
+    /// The dead-man's switch is armed before any command that could make the server writable.
     ArmedFirst "armed-first" Lease [crashes = 0, epochs = 3];
-    /// A deadline that was armed for an older epoch does not stand for a newer one.
+    /// A deadline that was armed for an older epoch does not cover a newer one.
     ArmedForOneEpoch "armed-for-one-epoch" Lease [crashes = 0, epochs = 3, shorten = true];
     /// A grant matches one request.
     GrantMatchesRequest "grant-matches-request" Lease [crashes = 0, requests = 2];
@@ -158,30 +155,23 @@ safeguards! {
     FenceBeforeSecondVoter "fence-before-second-voter" Lease [crashes = 0, sole_voter = true];
 }
 
-/// Which safeguards are on.
+/// A bit mask of the enabled safeguards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Safeguards(u64);
 
-// === impl Safeguards ===
-
 impl Safeguards {
-    /// All of them.
     pub const ALL: Self = Self(u64::MAX);
 
-    /// All but one more.
     #[must_use]
     pub fn without(self, safeguard: Safeguard) -> Self {
         Self(self.0 & !(1 << safeguard as u64))
     }
 
-    /// Whether it is on.
     #[must_use]
     pub fn has(self, safeguard: Safeguard) -> bool {
         self.0 & (1 << safeguard as u64) != 0
     }
 }
-
-// === impl Part ===
 
 impl Part {
     /// Its name on the command line: `--part NAME`.
@@ -193,19 +183,15 @@ impl Part {
         }
     }
 
-    /// The one of that name.
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         [Self::Data, Self::Lease].into_iter().find(|part| part.name() == name)
     }
 }
 
-// === impl Safeguard ===
-
 impl Safeguard {
-    /// The one of that name.
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|safeguard| safeguard.name() == name)
     }
 }

@@ -1,50 +1,41 @@
-//! The invariants of ARCHITECTURE.md, each watched from outside: nothing here asks the core what it believes.
+//! Checks of the invariants in ARCHITECTURE.md. They observe behaviour and do not rely on the core's own view.
 
 pub mod epochs_grow;
 pub mod fenced_before_promote;
+pub mod freeze_kept;
+pub mod liveness;
 pub mod no_acked_loss;
 pub mod one_writer;
-pub mod promise_kept;
-pub mod reachability;
 pub mod same_contents;
 pub mod vacated_is_final;
 
-/// A broken invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which.
     pub invariant: &'static str,
-    /// What happened.
-    pub what: String,
+    pub message: String,
 }
 
-/// What the checks remember.
+/// The state of all checks.
 #[derive(Debug, Default)]
 pub struct Checks {
-    /// Epochs.
     pub epochs: epochs_grow::EpochsGrow,
-    /// Acknowledged writes.
     pub acked: no_acked_loss::NoAckedLoss,
-    /// Freezes.
-    pub promises: promise_kept::PromiseKept,
-    /// Vacated epochs.
+    pub freezes: freeze_kept::FreezeKept,
     pub vacated: vacated_is_final::VacatedIsFinal,
     /// The first violation; a run ends with it.
     pub violation: Option<Violation>,
 }
 
-// === impl Checks ===
-
 impl Checks {
-    /// Notes a violation; the first one stays.
-    pub fn fail(&mut self, invariant: &'static str, what: String) {
-        self.violation.get_or_insert(Violation { invariant, what });
+    /// Records a violation, unless there is an earlier one.
+    pub fn fail(&mut self, invariant: &'static str, message: String) {
+        self.violation.get_or_insert(Violation { invariant, message });
     }
 
-    /// Notes the violation of a check, if it found one.
-    pub fn judge(&mut self, invariant: &'static str, verdict: Result<(), String>) {
-        if let Err(what) = verdict {
-            self.fail(invariant, what);
+    /// Records the result of a check.
+    pub fn record(&mut self, invariant: &'static str, result: Result<(), String>) {
+        if let Err(message) = result {
+            self.fail(invariant, message);
         }
     }
 }

@@ -10,22 +10,19 @@ pub type Micros = u64;
 /// One millisecond.
 pub const MS: Micros = 1000;
 
-/// One machine's clocks.
 #[derive(Clone, Debug)]
 pub struct MachineClock {
     /// Origin of `CLOCK_BOOTTIME`.
     pub boot_origin: Micros,
     /// Origin of `CLOCK_MONOTONIC_RAW`.
     pub raw_origin: Micros,
-    /// Deviation of the first, parts per million.
+    /// Drift of `CLOCK_BOOTTIME`, in parts per million.
     pub boot_ppm: i64,
-    /// Deviation of the second, parts per million.
+    /// Drift of `CLOCK_MONOTONIC_RAW`, in parts per million.
     pub raw_ppm: i64,
-    /// What `CLOCK_MONOTONIC_RAW` did not count: suspends.
+    /// Time that the machine was suspended, which `CLOCK_MONOTONIC_RAW` does not count.
     pub suspended: Micros,
 }
-
-// === impl MachineClock ===
 
 impl MachineClock {
     /// Reads both clocks at the true instant `now`.
@@ -37,7 +34,7 @@ impl MachineClock {
         }
     }
 
-    /// How long at most until a holder must consider `deadline` over, in true time.
+    /// How long a lease holder can wait, in true time, without missing `deadline`.
     #[must_use]
     pub fn until(&self, now: Micros, deadline: Deadline) -> Micros {
         let left = u64::try_from(deadline.left_for_holder(self.read(now)).as_micros()).unwrap_or(u64::MAX);

@@ -1,59 +1,59 @@
-//! Negative controls: safeguards switched off *around* the core. Each must lead to a violation, else the instrument is blind.
+//! Negative controls: each disables a safeguard *outside* the core. It must cause a violation, or the checks miss that failure.
 
-/// One safeguard that is off.
+/// A disabled safeguard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, clap::ValueEnum)]
 pub enum Control {
     /// Every attached replica acknowledges, in the sync set or not.
     AcknowledgesOutsideTheSet,
-    /// "Durable" is said before the record is: a crash of the agent forgets all of it.
+    /// The member record is reported as durable but is not, so an agent crash loses it.
     RecordForgotten,
     /// A restarted replica server attaches to its last primary by itself.
     ReconnectsByItself,
-    /// A server tells its position before its receiver stops.
+    /// A server reports its position before its receiver stops.
     PositionBeforeStop,
-    /// A restarted replica server has lost the last that it acknowledged.
+    /// A restarted replica has lost the last writes that it acknowledged.
     ReceivedIsLost,
-    /// Orders reach members under the newest ballot that these know.
+    /// An outdated order is delivered with the newest ballot that the member knows.
     BallotIgnored,
-    /// An answer to an older freeze counts for the newest.
+    /// A reply to an older freeze counts for the newest one.
     AnswerOfAnOlderFreeze,
-    /// Clocks are wrong by up to a fifth: the kill, which comes early, hides a tenth.
+    /// Clocks drift by up to 20%, because the supervisor's early kill masks 10%.
     ClocksDrift,
     /// A new leader believes that it was elected long ago.
     NewLeaderDoesNotWait,
-    /// A grant answers the newest request, whichever it was made for.
+    /// A lease grant is matched to the newest request instead of its own.
     GrantMatchesAnyRequest,
     /// Read-index rounds succeed without a majority.
     QuorumSkipped,
     /// The supervisor does not kill at the deadline.
     SwitchDoesNotFire,
-    /// A server that is killed lets its waiting commits go first.
+    /// A server releases its waiting commits when it is killed.
     KillReleases,
-    /// `Appoint` and `SetSync` are applied whatever sync set they were decided for. Too rare for a test.
+    /// `Appoint` and `SetSync` skip the sync version check. Violations are too rare for a test.
     VersionIgnored,
-    /// No floor is recorded and none is asked for.
+    /// No minimum promotion position is recorded or required.
     FloorDropped,
-    /// The wait is released when `Degraded` is proposed.
+    /// Waiting commits are released as soon as `Degraded` is proposed.
     ReleaseBeforeCommit,
-    /// A promoted server opens for writes before its wait is in force.
+    /// A promoted server becomes writable before its commits wait for replicas.
     OpensBeforeTheWait,
     /// Excluded members stay attached. Too rare for a test.
     ExcludeDoesNothing,
-    /// A rule is called proved without an acknowledgement, and the floor is from before.
+    /// The wait for replicas is confirmed without an acknowledged marker, and with the old minimum promotion position.
     ProofSkipped,
-    /// The supervisor tells that a server has ended before it has.
+    /// The supervisor reports a server exit before it has happened.
     EndToldEarly,
-    /// A machine that has restarted takes its memory for the old one.
+    /// The agent does not notice a reboot, which may have lost unsynced writes.
     MemoryNotMissed,
     /// The data directories are swapped before the member's record says so.
     SwapNotRecorded,
-    /// A restarted agent draws a new ticket for a restore that has begun.
+    /// A restarted agent creates a new ticket for a restore that has already begun.
     TicketForgotten,
     /// An upgrade converts a copy from before the server was stopped.
     UpgradeOfAStaleCopy,
-    /// A member continues alone although another one accepts connections.
+    /// A recovery from quorum loss proceeds although another member accepts connections.
     ReachableMembersIgnored,
-    /// A member that continues alone uses the next epoch that it knows.
+    /// A recovery from quorum loss continues with the next epoch instead of skipping ahead.
     EpochsNotSkipped,
     /// The supervisor does not verify a suspension, and the server stops late.
     SuspensionNotVerified,
@@ -63,10 +63,8 @@ pub enum Control {
     ExemptBesideOtherVoters,
 }
 
-// === impl Control ===
-
 impl Control {
-    /// Those that must be found within the seeds of a test.
+    /// The controls that must cause a violation within the seeds of a test.
     pub const FOUND: [Self; 27] = [
         Self::AcknowledgesOutsideTheSet,
         Self::RecordForgotten,
@@ -97,9 +95,9 @@ impl Control {
         Self::ExemptBesideOtherVoters,
     ];
 
-    /// Whether only the lease is without it: a cluster that waits for nobody's acknowledgement shows it soonest.
+    /// Whether it weakens only the lease. An `async` cluster exposes that soonest.
     #[must_use]
-    pub fn is_of_the_lease(self) -> bool {
+    pub fn affects_lease(self) -> bool {
         matches!(
             self,
             Self::ClocksDrift

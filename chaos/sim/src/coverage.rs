@@ -1,4 +1,4 @@
-//! What happened in the runs: an instrument that saw no failover has proved nothing.
+//! Counts the events of the runs, because a simulation without a failover proves nothing.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,8 +9,8 @@ pub struct Coverage {
     counts: BTreeMap<&'static str, u64>,
 }
 
-/// What must have happened at least once in a set of runs.
-pub const WANTED: [&str; 25] = [
+/// Events that must occur at least once in a set of runs.
+pub const REQUIRED_EVENTS: [&str; 25] = [
     "failovers",
     "failovers by quorum fence",
     "failovers after the lease",
@@ -38,38 +38,33 @@ pub const WANTED: [&str; 25] = [
     "memories made good",
 ];
 
-// === impl Coverage ===
-
 impl Coverage {
-    /// Counts one.
-    pub fn note(&mut self, what: &'static str) {
-        *self.counts.entry(what).or_default() += 1;
+    pub fn hit(&mut self, event: &'static str) {
+        *self.counts.entry(event).or_default() += 1;
     }
 
-    /// How often.
     #[must_use]
-    pub fn count(&self, what: &str) -> u64 {
-        self.counts.get(what).copied().unwrap_or(0)
+    pub fn count(&self, event: &str) -> u64 {
+        self.counts.get(event).copied().unwrap_or(0)
     }
 
-    /// Adds another run's.
-    pub fn add(&mut self, other: &Self) {
-        for (what, count) in &other.counts {
-            *self.counts.entry(what).or_default() += count;
+    pub fn merge(&mut self, other: &Self) {
+        for (event, count) in &other.counts {
+            *self.counts.entry(event).or_default() += count;
         }
     }
 
-    /// What should have happened and did not.
+    /// The required events that never occurred.
     #[must_use]
     pub fn missing(&self) -> Vec<&'static str> {
-        WANTED.into_iter().filter(|what| self.count(what) == 0).collect()
+        REQUIRED_EVENTS.into_iter().filter(|event| self.count(event) == 0).collect()
     }
 }
 
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (what, count) in &self.counts {
-            writeln!(f, "{count:>10}  {what}")?;
+        for (event, count) in &self.counts {
+            writeln!(f, "{count:>10}  {event}")?;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
-//! Simulations of two systems that pass the writes between them.
+//! Simulations of cutovers between two systems.
 //!
-//! Each cluster is one [`regent_core::ClusterState`] here, without members that fail: [`crate::world`] covers those. The decisions are
-//! the real ones. The order of the agent's requests is written a second time.
+//! Each cluster is one [`regent_core::ClusterState`] without member failures, which [`crate::world`] covers. The decision code is
+//! the real one, but the sequence of the agent's requests is reimplemented here.
 
 pub mod disaster;
 pub mod logical;

@@ -1,8 +1,8 @@
-//! Seeded simulation of the core: real `Member`s and `Coordinator`s, everything around them is made up and may fail.
+//! Seeded simulation of the core. Real `Member`s and `Coordinator`s run in a simulated environment in which anything may fail.
 //!
 //! ```text
 //!   seed ─► [ faults ]      [ clients ]
-//!              │                │ writes to whatever server takes them
+//!              │                │ write to any server that accepts writes
 //!              ▼                ▼
 //!   [ network, clocks, disks, supervisors, fake servers, atomic log ] ◄──► [ Member, Coordinator ]
 //!              │
@@ -10,7 +10,7 @@
 //!          [ checks ]
 //! ```
 //!
-//! One thread, one queue of events, one stream of random numbers: the same seed is the same run to the byte.
+//! There is one thread, one event queue and one stream of random numbers, so a seed reproduces a run exactly.
 
 pub mod check;
 pub mod clock;

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use clap::Parser;
 use regent_sim::{Control, Coverage, Maintenance, Options, run};
 
-/// Runs real decisions in a made-up world, from seeds. Exit code 1 means that an invariant broke.
+/// Runs the real decision code in a seeded simulation. Exit code 1 means that an invariant was violated.
 #[derive(Debug, Parser)]
 #[command(name = "regent-sim", version)]
 struct Arguments {
@@ -17,16 +17,16 @@ struct Arguments {
     /// One seed only.
     #[arg(long)]
     seed: Option<u64>,
-    /// Print one line of each event.
+    /// Print one line per event.
     #[arg(long)]
     trace: bool,
-    /// How long faults happen, simulated milliseconds.
+    /// How long to inject faults, in simulated milliseconds.
     #[arg(long)]
     steps: Option<u64>,
-    /// Members with a database; the seed decides where it is not said.
+    /// Members with a database. By default the seed decides.
     #[arg(long)]
     members: Option<usize>,
-    /// Print a line of each seed.
+    /// Print one line per seed.
     #[arg(long)]
     verbose: bool,
     /// Run an operator's procedure during the faults.
@@ -47,12 +47,12 @@ fn parse_seeds(text: &str) -> anyhow::Result<RangeInclusive<u64>> {
 }
 
 fn options(arguments: &Arguments, seed: u64) -> Options {
-    let mut options = if arguments.stalls { Options::of_stalls(seed) } else { Options::of(seed) };
+    let mut options = if arguments.stalls { Options::with_stalls(seed) } else { Options::from_seed(seed) };
     if let Some(members) = arguments.members {
         (options.databases, options.witness) = (members, members == 2);
     }
     if let Some(steps) = arguments.steps {
-        options.faults = steps * regent_sim::clock::MS;
+        options.fault_duration = steps * regent_sim::clock::MS;
     }
     options.maintenance = arguments.maintenance;
     options.trace = arguments.trace;
@@ -65,7 +65,7 @@ fn options(arguments: &Arguments, seed: u64) -> Options {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let seeds = arguments.seed.map_or_else(|| arguments.seeds.clone(), |seed| seed..=seed);
-    // A broken assertion of the core is reported as a violation, not as a backtrace.
+    // A failed assertion in the core is reported as a violation, not as a backtrace.
     std::panic::set_hook(Box::new(|_| {}));
     let mut coverage = Coverage::default();
     let (mut failed, mut events, mut runs) = (0_u64, 0, 0_u64);
@@ -73,16 +73,16 @@ fn main() -> ExitCode {
         let report = run(options(&arguments, seed));
         runs += 1;
         events += report.events;
-        coverage.add(&report.coverage);
+        coverage.merge(&report.coverage);
         for line in &report.trace {
             println!("{line}");
         }
         if let Some(violation) = &report.violation {
             failed += 1;
-            println!("seed {seed}: {}: {}", violation.invariant, violation.what);
+            println!("seed {seed}: {}: {}", violation.invariant, violation.message);
         } else if arguments.verbose {
-            let (acked, well) = (report.acknowledged, report.well_after / 1000);
-            println!("seed {seed}: {} events, {acked} writes acknowledged, well after {well} ms", report.events);
+            let (acked, recovery_ms) = (report.acknowledged, report.recovery_time / 1000);
+            println!("seed {seed}: {} events, {acked} writes acknowledged, well after {recovery_ms} ms", report.events);
         }
     }
     println!("{runs} seeds, {events} events, {failed} violations\n{coverage}");

@@ -3,27 +3,24 @@
 use crate::clock::{MS, Micros};
 use crate::random::Random;
 
-/// Which directions work, and how well.
 #[derive(Clone, Debug)]
 pub struct Network {
     blocked: Vec<Vec<bool>>,
-    /// Percentage of messages that vanish.
+    /// Percentage of messages that are dropped.
     pub loss: u64,
     /// Percentage of messages that are late by up to `late_max`.
     pub late: u64,
     /// Longest delay of a late message.
     pub late_max: Micros,
-    /// Percentage of messages that come twice.
-    pub twice: u64,
+    /// Percentage of messages that are delivered twice.
+    pub duplicates: u64,
 }
 
-// === impl Network ===
-
 impl Network {
-    /// A network of `count` members that works.
+    /// A fully connected network of `count` members.
     #[must_use]
     pub fn new(count: usize) -> Self {
-        Self { blocked: vec![vec![false; count]; count], loss: 0, late: 1, late_max: 300 * MS, twice: 1 }
+        Self { blocked: vec![vec![false; count]; count], loss: 0, late: 1, late_max: 300 * MS, duplicates: 1 }
     }
 
     /// Blocks or opens one direction.
@@ -39,29 +36,28 @@ impl Network {
         }
     }
 
-    /// Opens everything, and lets no message come late or vanish.
+    /// Removes all partitions, loss, late delivery and duplication.
     pub fn heal(&mut self) {
         let count = self.blocked.len();
-        *self = Self { late: 0, twice: 0, ..Self::new(count) };
+        *self = Self { late: 0, duplicates: 0, ..Self::new(count) };
     }
 
-    /// Opens all directions; loss and delay stay.
-    pub fn join(&mut self) {
+    /// Removes all partitions. Loss and delay remain.
+    pub fn unblock_all(&mut self) {
         for row in &mut self.blocked {
             row.fill(false);
         }
     }
 
-    /// Whether messages get from one to the other.
     #[must_use]
-    pub fn passes(&self, from: usize, to: usize) -> bool {
+    pub fn can_send(&self, from: usize, to: usize) -> bool {
         from == to || !self.blocked[from][to]
     }
 
-    /// Whether a connection between the two can live.
+    /// Whether messages pass in both directions.
     #[must_use]
     pub fn connects(&self, a: usize, b: usize) -> bool {
-        self.passes(a, b) && self.passes(b, a)
+        self.can_send(a, b) && self.can_send(b, a)
     }
 
     /// The delay of one message.

@@ -10,95 +10,85 @@ use regent_core::{Ballot, Deadline, Epoch, Nonce};
 use crate::clock::{MachineClock, Micros};
 use crate::server::Server;
 
-/// One machine.
 pub struct Node {
     /// Has no database.
     pub witness: bool,
-    /// Its clocks.
     pub clock: MachineClock,
-    /// Its agent, while it runs.
+    /// `None` while the agent is down.
     pub agent: Option<Agent>,
-    /// Starts of the agent.
+    /// The number of agent starts.
     pub incarnation: u64,
-    /// Starts of the machine.
+    /// The number of machine boots.
     pub boot: u64,
     /// The agent does nothing until then.
     pub paused_until: Micros,
-    /// The record as it is on disk.
+    /// The member record on disk.
     pub record: Record,
     /// The newest record that is being written.
-    pub writing: Option<Record>,
+    pub pending_record: Option<Record>,
     /// The disk is busy with earlier records until then.
     pub disk_busy_until: Micros,
-    /// Writes take this many times longer.
-    pub disk_slow: u64,
-    /// Its supervisor, while it runs.
+    /// The factor by which disk writes are slowed.
+    pub disk_slowdown: u64,
+    /// `None` while the supervisor is down.
     pub supervisor: Option<Supervisor>,
     /// The supervisor does nothing until then.
     pub supervisor_paused_until: Micros,
-    /// Its server.
     pub server: Server,
-    /// Committed entries that it has applied.
+    /// The number of committed Raft entries that the node has applied.
     pub applied: usize,
-    /// The newest term that it has seen.
+    /// The newest Raft term that the node has seen.
     pub term_seen: u64,
-    /// Whom it takes for the leader.
+    /// The node that it believes to be the Raft leader.
     pub leader_hint: Option<usize>,
-    /// When it last heard that leader.
+    /// When it last heard from that leader.
     pub heard_at: Micros,
-    /// Its election time-out.
-    pub patience: Micros,
-    /// Its last answer to a freeze; for a negative control.
-    pub stale_answer: Option<FrozenAnswer>,
+    pub election_timeout: Micros,
+    /// The last reply to a freeze, kept for a negative control.
+    pub stale_reply: Option<FrozenAnswer>,
 }
 
 /// A running agent.
 pub struct Agent {
-    /// Which start.
     pub incarnation: u64,
-    /// When its loop looked at the clocks last.
-    pub ticked: Micros,
-    /// Its decisions.
+    pub last_tick: Micros,
     pub member: Member,
-    /// Its decisions as coordinator, with the term.
+    /// The coordinator state machine, with its term.
     pub coordinator: Option<(u64, Coordinator)>,
-    /// The term in which it takes itself for the leader.
-    pub leading: Option<u64>,
-    /// Orders that wait for their answers.
-    pub answers: BTreeMap<u64, AnswerTo>,
-    /// Renewals that wait for their answers.
+    /// The term in which the agent believes that it is the Raft leader.
+    pub leader_term: Option<u64>,
+    /// Orders that await a reply, by token.
+    pub pending_orders: BTreeMap<u64, ReplyTo>,
+    /// The sender (node and agent incarnation) of each lease renewal that awaits a reply, by token.
     pub renewals: BTreeMap<u64, (usize, u64)>,
-    /// Numbers of both.
+    /// Shared by orders and renewals.
     pub next_token: u64,
-    /// +1 whenever an operation begins or ends.
+    /// Incremented whenever an operation begins or ends.
     pub generation: u64,
-    /// The number of its newest renewal.
+    /// The request number of the newest lease renewal.
     pub newest_request: u64,
-    /// How often it heard that its server had ended: who waited for the server then waits no more.
-    pub ends_heard: u64,
+    /// The number of server exits reported to the agent. An exit ends every wait for the server.
+    pub exit_count: u64,
 }
 
-/// Who waits for the answer to an order.
+/// The coordinator that awaits the reply to an order.
 #[derive(Clone, Copy, Debug)]
-pub struct AnswerTo {
-    /// The coordinator's machine.
+pub struct ReplyTo {
     pub node: usize,
-    /// Its agent.
+    /// The incarnation of the coordinator's agent.
     pub incarnation: u64,
-    /// Its term.
     pub term: u64,
-    /// The order's ballot.
     pub ballot: Ballot,
-    /// The order lifts a promise.
-    pub lifts: bool,
+    /// Whether the order lifts a freeze.
+    pub unfreezes: bool,
 }
 
 /// The dead-man's switch.
 #[derive(Clone, Copy, Debug)]
 pub struct Supervisor {
-    /// Its incarnation.
+    /// Identifies this supervisor process.
     pub nonce: Nonce,
-    /// What it is armed with.
+    /// The lease that it enforces.
     pub armed: Option<(Epoch, Deadline)>,
     /// The newest epoch that it was armed for.
     pub newest: Epoch,
@@ -108,10 +98,8 @@ pub struct Supervisor {
     pub fence: Fence,
 }
 
-// === impl Node ===
-
 impl Node {
-    /// Whether its agent runs and is not paused.
+    /// Whether the agent is running and not paused.
     #[must_use]
     pub fn is_awake(&self, now: Micros) -> bool {
         self.agent.is_some() && self.paused_until <= now

@@ -1,4 +1,4 @@
-//! What a run is made of.
+//! The options of a simulation run.
 
 use regent_core::EngineKind;
 use regent_core::settings::{DEFAULT_STALL_TOLERANCE_MS, Durability};
@@ -13,49 +13,43 @@ pub enum Maintenance {
     Restore,
     /// A major upgrade, and sometimes its rollback.
     Upgrade,
-    /// One member continues alone.
+    /// A recovery from quorum loss, with one surviving member.
     QuorumLoss,
 }
 
-/// One run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Everything random comes from it.
     pub seed: u64,
     /// Members with a database.
     pub databases: usize,
-    /// And one without.
+    /// Whether there is also a witness.
     pub witness: bool,
     /// The engine whose positions are used.
     pub engine: EngineKind,
-    /// What commits wait for; `Async` has nothing but the lease between two writers.
+    /// With `Async`, only the lease prevents two writers.
     pub durability: Durability,
-    /// Replicas acknowledge what only their machine's memory has, and machines lose that.
-    pub memory: bool,
+    /// Replicas acknowledge unsynced writes, which a machine crash can lose.
+    pub memory_acks: bool,
     /// `stall_tolerance_ms` of the cluster.
     pub stall_tolerance_ms: u64,
-    /// The supervisors are of a release that cannot suspend a server.
+    /// Simulate supervisors of an older release, which cannot suspend a server.
     pub old_supervisors: bool,
     /// The only faults are stalls that the cluster must ride through.
     pub stalls_only: bool,
-    /// How long faults happen.
-    pub faults: Micros,
-    /// How long the cluster may take to be well again afterwards.
-    pub patience: Micros,
-    /// An operator's procedure.
+    pub fault_duration: Micros,
+    /// How long the cluster may take to become healthy after the faults.
+    pub recovery_timeout: Micros,
     pub maintenance: Option<Maintenance>,
     /// A safeguard that is off.
     pub control: Option<Control>,
-    /// Keep a line of each event.
+    /// Record one line per event.
     pub trace: bool,
 }
 
-// === impl Options ===
-
 impl Options {
-    /// The run of a seed: the seed also chooses engine and members, unless these are set.
+    /// Derives the engine, topology and settings from `seed`.
     #[must_use]
-    pub fn of(seed: u64) -> Self {
+    pub fn from_seed(seed: u64) -> Self {
         let engine = if seed.is_multiple_of(2) { EngineKind::Mysql } else { EngineKind::Mariadb };
         let (databases, witness) = match seed % 5 {
             0 => (5, false),
@@ -74,12 +68,12 @@ impl Options {
             witness,
             engine,
             durability,
-            memory: (seed / 10) % 3 == 2,
+            memory_acks: (seed / 10) % 3 == 2,
             stall_tolerance_ms: if seed % 7 < 3 { 1000 } else { 0 },
             old_supervisors: seed.is_multiple_of(11),
             stalls_only: false,
-            faults: 15_000 * MS,
-            patience: 60_000 * MS,
+            fault_duration: 15_000 * MS,
+            recovery_timeout: 60_000 * MS,
             maintenance: None,
             control: None,
             trace: false,
@@ -90,30 +84,30 @@ impl Options {
 impl Options {
     /// A run with default timings whose faults all end by themselves.
     #[must_use]
-    pub fn of_stalls(seed: u64) -> Self {
+    pub fn with_stalls(seed: u64) -> Self {
         Self {
             stalls_only: true,
             stall_tolerance_ms: DEFAULT_STALL_TOLERANCE_MS,
             old_supervisors: false,
-            faults: 70_000 * MS,
-            ..Self::of(seed)
+            fault_duration: 70_000 * MS,
+            ..Self::from_seed(seed)
         }
     }
 
-    /// The same with a safeguard off, in a cluster that relies on it.
+    /// Disables a safeguard, and configures the cluster to depend on it.
     #[must_use]
     pub fn without(mut self, control: Control) -> Self {
         self.control = Some(control);
         // The shortest timings give the most failovers.
         self.stall_tolerance_ms = 0;
-        self.memory |= control == Control::MemoryNotMissed;
+        self.memory_acks |= control == Control::MemoryNotMissed;
         self.maintenance = match control {
             Control::SwapNotRecorded | Control::TicketForgotten => Some(Maintenance::Restore),
             Control::UpgradeOfAStaleCopy => Some(Maintenance::Upgrade),
             Control::ReachableMembersIgnored | Control::EpochsNotSkipped => Some(Maintenance::QuorumLoss),
             _ => self.maintenance,
         };
-        if control.is_of_the_lease() {
+        if control.affects_lease() {
             self.durability = Durability::Async;
         }
         self

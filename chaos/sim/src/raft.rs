@@ -1,4 +1,4 @@
-//! Raft as an atomic log: what is committed is one list; what is not, is with the leader and survives it or not.
+//! Raft, modelled as one atomic log. Uncommitted entries stay with the leader, and may or may not survive an election.
 
 use std::sync::Arc;
 
@@ -7,40 +7,32 @@ use regent_core::state::{Applied, Command};
 
 use crate::world::World;
 
-/// The log.
 pub struct Raft {
     /// The state after each committed entry; the first one is the empty state.
     pub states: Vec<Arc<ClusterState>>,
-    /// The newest term that anybody was a candidate in.
+    /// The newest term in which an election was held.
     pub term: u64,
-    /// Its leader, once its votes are counted.
+    /// The leader of `term`, once the votes are counted.
     pub leader: Option<usize>,
-    /// Proposals of that leader, oldest first, not committed yet.
-    pub undecided: Vec<Undecided>,
-    /// Numbers of proposals.
-    pub next: u64,
+    /// The leader's uncommitted proposals, oldest first.
+    pub pending: Vec<PendingEntry>,
+    pub last_id: u64,
 }
 
 /// A proposal that is not committed.
-pub struct Undecided {
-    /// Its number.
+pub struct PendingEntry {
     pub id: u64,
-    /// What.
     pub command: Command,
-    /// Whom to tell.
     pub reply: Option<Reply>,
 }
 
-/// Tells the outcome.
+/// Reports the outcome to the proposer.
 pub type Reply = Box<dyn FnOnce(&mut World, Applied)>;
 
-// === impl Raft ===
-
 impl Raft {
-    /// An empty log.
     #[must_use]
     pub fn new() -> Self {
-        Self { states: vec![Arc::default()], term: 0, leader: None, undecided: Vec::new(), next: 0 }
+        Self { states: vec![Arc::default()], term: 0, leader: None, pending: Vec::new(), last_id: 0 }
     }
 
     /// The newest committed state.

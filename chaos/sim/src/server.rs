@@ -4,7 +4,7 @@
 //!   client ─► append ─► [ history ] ─► waits for k acknowledgements ─► acknowledged
 //!                           │ batches, one in flight per connection
 //!                           ▼
-//!                       replica: append, acknowledge if it is set up to
+//!                       replica: append, and acknowledge if configured to
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,41 +15,40 @@ use regent_core::{EngineKind, Epoch, MemberId, Position};
 
 use crate::clock::Micros;
 
-/// Number of a write; unique in a run.
+/// Unique within a run.
 pub type WriteId = u32;
 
 /// One transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// Which.
     pub id: WriteId,
     /// The server that executed it first.
     pub origin: u32,
-    /// Its number among that server's (MySQL), or in the domain (MariaDB).
+    /// The GTID sequence number: per server on MySQL, per domain on MariaDB.
     pub sequence: u64,
 }
 
-/// What survives the process.
+/// The data that survive a process exit.
 #[derive(Clone, Debug)]
 pub struct Data {
-    /// Initialised or copied.
+    /// Initialised or cloned.
     pub initialised: bool,
-    /// Executed or received, in order.
+    /// Executed and received writes, in order.
     pub history: Vec<Write>,
-    /// So many of these are on disk: the rest is in the machine's memory.
+    /// The length of the prefix of `history` that is on disk. The rest is only in memory.
     pub synced: usize,
-    /// The same, as a set.
-    pub held: BTreeSet<WriteId>,
-    /// The same, as the server tells it.
+    /// The IDs in `history`.
+    pub write_ids: BTreeSet<WriteId>,
+    /// The GTIDs of `history`.
     pub position: Position,
-    /// Whose accounts are locked here.
+    /// The replicas whose accounts are locked on this server.
     pub locked: BTreeSet<usize>,
-    /// From whom it received last.
+    /// The node that it last replicated from.
     pub upstream: Option<usize>,
-    /// A start lets nobody in before it has received, or ended its recovery alone.
-    pub closed: bool,
+    /// After a start, the server refuses connections until it has received from a primary or ended recovery without one.
+    pub needs_recovery: bool,
     /// The data incarnation. Each restore in place begins a new one.
-    pub life: u64,
+    pub incarnation: u64,
 }
 
 /// A running server.
@@ -57,109 +56,94 @@ pub struct Data {
 pub struct Process {
     /// Unique in a run.
     pub pid: u64,
-    /// The epoch in which it was made writable, while it is.
+    /// The epoch in which the server is writable, or `None` if it is read-only.
     pub writable: Option<Epoch>,
     /// The newest epoch in which it was writable.
     pub epoch: Epoch,
     /// How many acknowledgements commits wait for.
-    pub rule: u32,
-    /// Commits that wait, oldest first.
-    pub waiting: Vec<Waiting>,
-    /// Its stream from a primary.
+    pub required_acks: u32,
+    /// Commits that wait for acknowledgements, oldest first.
+    pub waiting: Vec<WaitingCommit>,
+    /// The replication stream from a primary.
     pub receiver: Option<Receiver>,
-    /// Its streams to replicas.
-    pub attached: BTreeMap<usize, Attached>,
-    /// Whether clients are admitted.
-    pub open: bool,
-    /// Does nothing until then.
+    /// The replication streams to replicas, by node.
+    pub attached: BTreeMap<usize, Sender>,
+    pub admits_clients: bool,
+    /// The process does nothing until then.
     pub hung_until: Micros,
     /// Stopped by its supervisor.
     pub suspended: bool,
 }
 
-/// A commit that waits.
 #[derive(Clone, Debug)]
-pub struct Waiting {
-    /// Which write.
+pub struct WaitingCommit {
     pub id: WriteId,
-    /// Its place in the history.
+    /// The index in the history.
     pub index: usize,
-    /// A client's, not a marker.
-    pub client: bool,
-    /// Who has acknowledged.
-    pub by: BTreeSet<usize>,
+    /// `false` for a marker write.
+    pub from_client: bool,
+    pub acked_by: BTreeSet<usize>,
 }
 
 /// A replica's side of a stream.
 #[derive(Clone, Copy, Debug)]
 pub struct Receiver {
-    /// From whom.
     pub upstream: usize,
-    /// Whether it acknowledges.
     pub acknowledges: bool,
-    /// Whether it leaves what it receives to the machine's memory.
+    /// Whether received writes stay in memory without an fsync.
     pub unsynced: bool,
-    /// The connection, while there is one.
+    /// The connection ID, while connected.
     pub connection: Option<u64>,
-    /// When it last heard something.
-    pub heard: Micros,
+    /// When it last heard from the upstream.
+    pub heard_at: Micros,
 }
 
 /// A primary's side of a stream.
 #[derive(Clone, Copy, Debug)]
-pub struct Attached {
-    /// The connection.
+pub struct Sender {
     pub connection: u64,
-    /// Whether the replica acknowledges.
     pub acknowledges: bool,
-    /// Sent up to here.
+    /// The length of the history prefix that was sent.
     pub sent: usize,
-    /// A batch is under way.
+    /// A batch is in flight.
     pub busy: bool,
 }
 
-/// One member's server.
 #[derive(Clone, Debug)]
 pub struct Server {
-    /// What its GTIDs carry.
+    /// The server's identity in its GTIDs.
     pub origin: u32,
-    /// Which database it is.
     pub engine: EngineKind,
-    /// What survives.
     pub data: Data,
     /// The process, if it runs.
     pub process: Option<Process>,
 }
 
-// === impl Process ===
-
 impl Process {
-    pub(crate) fn runs(&self, now: Micros) -> bool {
+    pub(crate) fn is_running(&self, now: Micros) -> bool {
         self.hung_until <= now && !self.suspended
     }
 }
 
-// === impl Server ===
-
 impl Server {
-    /// An empty one, not running.
+    /// A stopped server without data.
     #[must_use]
     pub fn new(engine: EngineKind, origin: u32) -> Self {
         let data = Data {
             initialised: false,
             history: Vec::new(),
             synced: 0,
-            held: BTreeSet::new(),
+            write_ids: BTreeSet::new(),
             position: Position::empty(engine),
             locked: BTreeSet::new(),
             upstream: None,
-            closed: false,
-            life: 0,
+            needs_recovery: false,
+            incarnation: 0,
         };
         Self { origin, engine, data, process: None }
     }
 
-    /// What its transactions carry, as the engine tells it.
+    /// The server ID on MariaDB, or the server UUID on MySQL.
     #[must_use]
     pub fn origin_text(&self) -> String {
         match self.engine {
@@ -168,13 +152,13 @@ impl Server {
         }
     }
 
-    /// Whether it runs, is not hung and lets the agent in.
+    /// Whether the server is running, is not hung and accepts the agent's connections.
     #[must_use]
-    pub fn answers(&self, now: Micros) -> bool {
-        !self.data.closed && self.process.as_ref().is_some_and(|process| process.runs(now))
+    pub fn responds(&self, now: Micros) -> bool {
+        !self.data.needs_recovery && self.process.as_ref().is_some_and(|process| process.is_running(now))
     }
 
-    /// Executes a write of its own.
+    /// Executes a local write, and returns its index in the history.
     pub fn execute(&mut self, id: WriteId) -> usize {
         let next = match self.engine {
             EngineKind::Mariadb => self.data.history.iter().map(|write| write.sequence).max().unwrap_or(0) + 1,
@@ -185,31 +169,31 @@ impl Server {
         self.data.history.len() - 1
     }
 
-    /// Takes a write, of its own or received; one that it holds is skipped.
+    /// Appends a local or replicated write, unless the server already has it.
     pub fn append(&mut self, write: Write) {
-        if self.data.held.insert(write.id) {
+        if self.data.write_ids.insert(write.id) {
             self.data.history.push(write);
-            note(&mut self.data.position, write);
+            add_gtid(&mut self.data.position, write);
         }
     }
 
-    /// Loses the newest writes.
+    /// Drops the newest `lost` writes.
     pub fn truncate(&mut self, lost: usize) {
         let keep = self.data.history.len().saturating_sub(lost);
         self.data.history.truncate(keep);
         self.data.synced = self.data.synced.min(keep);
-        self.data.held = self.data.history.iter().map(|write| write.id).collect();
+        self.data.write_ids = self.data.history.iter().map(|write| write.id).collect();
         self.data.position = Position::empty(self.engine);
         for write in self.data.history.clone() {
-            note(&mut self.data.position, write);
+            add_gtid(&mut self.data.position, write);
         }
     }
 
-    /// Replicas as the primary tells them.
+    /// The attached replicas, as a primary reports them.
     #[must_use]
     pub fn attached(&self) -> Vec<AttachedReplica> {
         let Some(process) = &self.process else { return Vec::new() };
-        let replica = |(id, attached): (&usize, &Attached)| AttachedReplica {
+        let replica = |(id, attached): (&usize, &Sender)| AttachedReplica {
             member: MemberId(*id as u64 + 1),
             acknowledges: attached.acknowledges,
             streaming: true,
@@ -223,7 +207,7 @@ fn uuid(origin: u32) -> String {
     format!("{origin:08x}-0000-4000-8000-000000000000")
 }
 
-fn note(position: &mut Position, write: Write) {
+fn add_gtid(position: &mut Position, write: Write) {
     let newest: &mut Position = position;
     match newest {
         Position::Mysql(set) => GtidSet::insert(set, &uuid(write.origin), write.sequence, write.sequence),

@@ -1,4 +1,4 @@
-//! Everything around the decisions, and the queue of events that moves it.
+//! The simulated environment of the state machines, and the event queue that drives it.
 
 mod consensus;
 mod coordinators;
@@ -19,7 +19,7 @@ use std::rc::Rc;
 
 use regent_core::{EngineKind, MemberId, coordinator, member};
 
-use crate::check::one_writer::Able;
+use crate::check::one_writer::Writer;
 use crate::check::{Checks, one_writer};
 use crate::clock::{MS, MachineClock, Micros};
 use crate::control::Control;
@@ -31,54 +31,43 @@ use crate::raft::Raft;
 use crate::random::Random;
 use crate::server::Server;
 
-/// More events than this at one instant are an exchange without end: an agent that would hear nobody else any more.
-const AT_ONCE_MAX: u32 = 10_000;
+/// More events at one instant mean a livelock, in which a real agent would stop responding to its peers.
+const MAX_EVENTS_AT_ONCE: u32 = 10_000;
 
 /// An event that happens once.
 type Job = Box<dyn FnOnce(&mut World)>;
-/// A message: may come twice.
+/// A message, which may be delivered twice.
 type Message = Rc<dyn Fn(&mut World)>;
 
-/// The simulated world.
 pub struct World {
-    /// True time.
+    /// True simulated time, without clock drift.
     pub now: Micros,
-    /// What is to come, in order.
+    /// Future events, by time and sequence number.
     queue: BTreeMap<(Micros, u64), Job>,
-    /// Events so far, those to come included.
+    /// The number of events ever scheduled.
     scheduled: u64,
-    /// Events since time went on.
-    at_once: u32,
-    /// Everything random.
+    /// The number of events since time last advanced.
+    events_at_once: u32,
     pub random: Random,
-    /// The run.
     pub options: Options,
-    /// The machines.
     pub nodes: Vec<Node>,
-    /// The log.
     pub raft: Raft,
-    /// The network.
     pub network: Network,
-    /// The invariants.
     pub checks: Checks,
-    /// What happened.
     pub coverage: Coverage,
-    /// One line of each event, if it is wanted.
+    /// One line per event, if tracing is enabled.
     pub trace: Vec<String>,
-    /// Whether faults have ended.
-    pub calm: bool,
-    /// Events that have happened.
+    pub faults_off: bool,
+    /// The number of events processed.
     pub events: u64,
-    next: u64,
+    last_id: u64,
     restores: restores::Restores,
-    /// The member that continues alone.
+    /// The member that remains after a recovery from quorum loss.
     pub survivor: Option<usize>,
 }
 
-// === impl World ===
-
 impl World {
-    /// The world of `options`, everything running, nothing created.
+    /// Starts all agents and supervisors. The cluster is not bootstrapped yet.
     #[must_use]
     pub fn new(options: Options) -> Self {
         let mut random = Random::new(options.seed);
@@ -89,7 +78,7 @@ impl World {
             now: 0,
             queue: BTreeMap::new(),
             scheduled: 0,
-            at_once: 0,
+            events_at_once: 0,
             random,
             nodes,
             raft: Raft::new(),
@@ -97,9 +86,9 @@ impl World {
             checks: Checks::default(),
             coverage: Coverage::default(),
             trace: Vec::new(),
-            calm: true,
+            faults_off: true,
             events: 0,
-            next: 0,
+            last_id: 0,
             restores: restores::Restores::default(),
             survivor: None,
             options,
@@ -114,17 +103,18 @@ impl World {
         world
     }
 
-    /// Lets the next event happen, and looks at the servers after it. False when a check has failed.
+    /// Runs the next event and checks the invariants. Returns `false` once a check has failed.
     pub fn step(&mut self) -> bool {
         let Some(((at, _), job)) = self.queue.pop_first() else { return false };
-        self.at_once = if at == self.now { self.at_once + 1 } else { 0 };
+        self.events_at_once = if at == self.now { self.events_at_once + 1 } else { 0 };
         self.now = at;
         self.events += 1;
         job(self);
-        let endless = self.at_once > AT_ONCE_MAX;
-        self.checks.judge("time_goes_on", if endless { Err(format!("{AT_ONCE_MAX} events at one instant")) } else { Ok(()) });
-        let able = self.able();
-        self.checks.judge("one_writer", one_writer::check(&able));
+        let livelock = self.events_at_once > MAX_EVENTS_AT_ONCE;
+        self.checks
+            .record("time_goes_on", if livelock { Err(format!("{MAX_EVENTS_AT_ONCE} events at one instant")) } else { Ok(()) });
+        let writers = self.writers();
+        self.checks.record("one_writer", one_writer::check(&writers));
         self.checks.violation.is_none()
     }
 
@@ -134,56 +124,55 @@ impl World {
         self.queue.insert((self.now + delay, self.scheduled), Box::new(job));
     }
 
-    /// A number that was never given before.
-    pub(crate) fn fresh(&mut self) -> u64 {
-        self.next += 1;
-        self.next
+    pub(crate) fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
     }
 
-    pub(crate) fn is_off(&self, control: Control) -> bool {
+    pub(crate) fn has_control(&self, control: Control) -> bool {
         self.options.control == Some(control)
     }
 
-    /// One line of the trace.
-    pub(crate) fn log(&mut self, node: usize, what: &str, detail: impl FnOnce() -> String) {
+    /// Adds a line to the trace.
+    pub(crate) fn log(&mut self, node: usize, kind: &str, detail: impl FnOnce() -> String) {
         if self.options.trace {
-            let line = format!("{:>12.3} m{:<2} {what:<10} {}", self.now as f64 / 1000.0, node + 1, detail());
+            let line = format!("{:>12.3} m{:<2} {kind:<10} {}", self.now as f64 / 1000.0, node + 1, detail());
             self.trace.push(line);
         }
     }
 
-    /// Sends a message; it may come late, twice or never.
+    /// Sends a message, which may be delayed, duplicated or lost.
     pub(crate) fn send(&mut self, from: usize, to: usize, message: impl Fn(&mut Self) + 'static) {
         if from == to {
             self.after(0, move |world| message(world));
             return;
         }
-        if !self.network.passes(from, to) || self.random.chance(self.network.loss) {
+        if !self.network.can_send(from, to) || self.random.chance(self.network.loss) {
             return;
         }
         let message: Message = Rc::new(message);
-        let copies = if self.random.chance(self.network.twice) { 2 } else { 1 };
+        let copies = if self.random.chance(self.network.duplicates) { 2 } else { 1 };
         for _ in 0..copies {
             let (delay, message) = (self.network.delay(&mut self.random), Rc::clone(&message));
             self.after(delay, move |world| {
-                if world.network.passes(from, to) {
+                if world.network.can_send(from, to) {
                     message(world);
                 }
             });
         }
     }
 
-    /// An input of a member, if that start of its agent still runs; later, if it is paused.
-    pub(crate) fn member_in(&mut self, node: usize, incarnation: u64, input: member::Input) {
+    /// Delivers an input to the member state machine if that agent incarnation still runs. A paused agent gets it later.
+    pub(crate) fn step_member(&mut self, node: usize, incarnation: u64, input: member::Input) {
         let now = self.nodes[node].clock.read(self.now);
         let paused = self.nodes[node].paused_until;
         let Some(agent) = self.nodes[node].agent.as_mut().filter(|agent| agent.incarnation == incarnation) else { return };
         if paused > self.now {
-            self.after(paused - self.now, move |world| world.member_in(node, incarnation, input));
+            self.after(paused - self.now, move |world| world.step_member(node, incarnation, input));
             return;
         }
         let line = self.options.trace.then(|| format!("{input:?}"));
-        agent.ends_heard += u64::from(agent.member.is_end(&input));
+        agent.exit_count += u64::from(agent.member.is_server_exit(&input));
         let outputs = agent.member.step(now, input);
         if let Some(line) =
             line.filter(|line| !line.starts_with("Tick") && !line.starts_with("State") && !line.starts_with("Status"))
@@ -191,40 +180,40 @@ impl World {
             self.log(node, "in", || line);
         }
         for output in outputs {
-            self.act(node, incarnation, output);
+            self.on_member_output(node, incarnation, output);
         }
     }
 
-    /// An input of a coordinator, if it is still that one; later, if its agent is paused.
-    pub(crate) fn coordinator_in(&mut self, node: usize, incarnation: u64, term: u64, input: coordinator::Input) {
+    /// Delivers an input to the coordinator of `term` if it still exists. A paused agent gets it later.
+    pub(crate) fn step_coordinator(&mut self, node: usize, incarnation: u64, term: u64, input: coordinator::Input) {
         let now = self.nodes[node].clock.read(self.now);
         let paused = self.nodes[node].paused_until;
         let Some(agent) = self.nodes[node].agent.as_mut().filter(|agent| agent.incarnation == incarnation) else { return };
         if paused > self.now {
-            self.after(paused - self.now, move |world| world.coordinator_in(node, incarnation, term, input));
+            self.after(paused - self.now, move |world| world.step_coordinator(node, incarnation, term, input));
             return;
         }
         let Some((_, coordinator)) = agent.coordinator.as_mut().filter(|(current, _)| *current == term) else { return };
         for output in coordinator.step(now, input) {
-            self.coordinate(node, incarnation, term, output);
+            self.on_coordinator_output(node, incarnation, term, output);
         }
     }
 
     /// The servers that can acknowledge a write now.
-    pub(crate) fn able(&self) -> Vec<Able> {
-        let mut able = Vec::new();
+    pub(crate) fn writers(&self) -> Vec<Writer> {
+        let mut writers = Vec::new();
         for (index, node) in self.nodes.iter().enumerate() {
             let Some(process) = &node.server.process else { continue };
-            let Some(epoch) = process.writable.filter(|_| process.runs(self.now)) else { continue };
-            let in_reach = process.attached.iter().filter(|(replica, attached)| {
+            let Some(epoch) = process.writable.filter(|_| process.is_running(self.now)) else { continue };
+            let acking = process.attached.iter().filter(|(replica, attached)| {
                 let receiver = self.nodes[**replica].server.process.as_ref().and_then(|process| process.receiver.as_ref());
                 attached.acknowledges && receiver.is_some_and(|receiver| receiver.connection == Some(attached.connection))
             });
-            if in_reach.count() as u64 >= u64::from(process.rule) {
-                able.push(Able { member: id_of(index), epoch });
+            if acking.count() as u64 >= u64::from(process.required_acks) {
+                writers.push(Writer { member: id_of(index), epoch });
             }
         }
-        able
+        writers
     }
 }
 
@@ -257,9 +246,9 @@ fn new_node(index: usize, options: &Options, random: &mut Random, drift: u64) ->
         boot: 1,
         paused_until: 0,
         record: member::Record::default(),
-        writing: None,
+        pending_record: None,
         disk_busy_until: 0,
-        disk_slow: 1,
+        disk_slowdown: 1,
         supervisor: None,
         supervisor_paused_until: 0,
         server: Server::new(engine, u32::try_from(index).unwrap_or(0) + 101),
@@ -267,7 +256,7 @@ fn new_node(index: usize, options: &Options, random: &mut Random, drift: u64) ->
         term_seen: 0,
         leader_hint: None,
         heard_at: 0,
-        patience: random.within(100, 200) * MS,
-        stale_answer: None,
+        election_timeout: random.within(100, 200) * MS,
+        stale_reply: None,
     }
 }

@@ -18,13 +18,13 @@ fn breaks<Control: Copy, Outcome>(run: Run<Control, Outcome>, control: Control, 
 #[test]
 fn a_planned_cutover_has_one_writer_and_loses_nothing() {
     assert!(outcomes(planned::run).iter().sum::<u64>() > SEEDS);
-    assert!(breaks(planned::run, planned::Control::TakeBackIgnoresEpoch, "one_writer"));
-    assert!(breaks(planned::run, planned::Control::PermitSkipped, "one_writer"));
+    assert!(breaks(planned::run, planned::Control::ResumeIgnoresEpoch, "one_writer"));
+    assert!(breaks(planned::run, planned::Control::QuorumSkipped, "one_writer"));
     assert!(breaks(planned::run, planned::Control::CatchUpSkipped, "no_acked_loss"));
 }
 
 #[test]
-fn the_right_site_is_fenced_whatever_the_clocks_show() {
+fn correct_site_is_fenced_despite_clock_skew() {
     let verdicts = outcomes(disaster::run);
     assert!([Verdict::Fence, Verdict::StepDown, Verdict::SplitBrain].iter().all(|verdict| verdicts.contains(verdict)));
     assert!(breaks(disaster::run, disaster::Control::SkewIgnored, "right_site_fenced"));

@@ -47,11 +47,11 @@ mod tests {
     use super::*;
 
     /// Rows 1 to 3 were acknowledged, each sent at the second of its number. The outcome of row 4 is unknown.
-    fn check(held: &[u32], may_lose: Option<Range<u32>>) -> Result<usize> {
+    fn check(present: &[u32], may_lose: Option<Range<u32>>) -> Result<usize> {
         let start = Instant::now();
         let at = |second: u32| start + Duration::from_secs(second.into());
         let ledger = Ledger { acknowledged: (1..=3).map(|number| ((1, number), at(number))).collect(), unknown: [(1, 4)].into() };
-        let rows: Vec<String> = held.chunk_by(u32::eq).map(|same| format!("1 | {} | {}", same[0], same.len())).collect();
+        let rows: Vec<String> = present.chunk_by(u32::eq).map(|same| format!("1 | {} | {}", same[0], same.len())).collect();
         ledger.check(&rows, may_lose.map(|window| at(window.start)..at(window.end)))
     }
 
@@ -63,8 +63,8 @@ mod tests {
 
     #[test]
     fn lost_duplicated_and_invented_rows_are_caught() {
-        for held in [&[1, 3][..], &[1, 2, 2, 3], &[1, 2, 3, 9], &[]] {
-            assert!(check(held, None).is_err(), "{held:?}");
+        for present in [&[1, 3][..], &[1, 2, 2, 3], &[1, 2, 3, 9], &[]] {
+            assert!(check(present, None).is_err(), "{present:?}");
         }
     }
 
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_without_writes_proves_nothing() {
+    fn check_fails_without_acknowledged_writes() {
         assert!(Ledger::default().check(&[], None).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! An ordinary PostgreSQL server, with its settings outside of the data directory, as Debian has them.
+//! A standalone PostgreSQL server with its configuration outside the data directory, as on Debian.
 
 use std::path::Path;
 
@@ -6,15 +6,15 @@ use anyhow::{Context, Result};
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
-use super::old::{OldServer, write};
-use super::snapshot::Way;
+use super::old_server::{OldServer, write_owned};
+use super::snapshot::Connector;
 
-/// As `initdb` names it: after the system's user.
+/// `initdb` names the superuser after the operating system user.
 pub(super) const SUPERUSER: &str = "regent-db";
 pub(super) const PASSWORD: &str = "old secret";
 
-/// What it holds, by questions.
-pub(super) const HOLDS: &[(&str, &str)] = &[
+/// Named queries whose results make up a snapshot.
+pub(super) const CONTENT_QUERIES: &[(&str, &str)] = &[
     ("tables", "SELECT count(*)::text, sum(hashtextextended(o::text, 0))::text FROM orders o"),
     (
         "roles",
@@ -45,13 +45,13 @@ pub(super) const HOLDS: &[(&str, &str)] = &[
     ("views", "SELECT viewname::text, definition FROM pg_views WHERE schemaname = 'public' ORDER BY 1"),
 ];
 
-pub(super) const SETTINGS: &str = "SELECT name, setting FROM pg_settings WHERE context <> 'internal'";
+pub(super) const SETTINGS_QUERY: &str = "SELECT name, setting FROM pg_settings WHERE context <> 'internal'";
 
-/// Settings that its people have made.
+/// Parameters that the server's operator has changed.
 pub(super) const TUNED: &[&str] =
     &["work_mem", "max_connections", "shared_buffers", "random_page_cost", "log_min_duration_statement", "search_path"];
 
-const FILE: &str = "\
+const MAIN_CONF: &str = "\
 data_directory = 'DATA'
 hba_file = 'ETC/pg_hba.conf'
 ident_file = 'ETC/pg_ident.conf'
@@ -63,7 +63,7 @@ max_connections = 50
 include_dir = 'conf.d'
 ";
 
-const MORE: &str = "\
+const TUNED_CONF: &str = "\
 work_mem = '7MB'
 max_connections = 77
 shared_buffers = 96MB
@@ -71,11 +71,11 @@ search_path = '\"$user\", public, shared'
 log_min_duration_statement = 5s
 ";
 
-/// Somebody wrote it long ago, in Latin-1.
-const REMARK: &[u8] = b"# gepr\xfcft\n";
+/// A legacy comment that is not valid UTF-8.
+const LATIN1_COMMENT: &[u8] = b"# gepr\xfcft\n";
 
-/// As Debian's, and somebody who is kept out.
-const RULES: &str = "\
+/// Debian's defaults, plus one rejected user.
+const HBA_CONF: &str = "\
 local all all peer
 host all outsider 127.0.0.1/32 reject
 host all all 127.0.0.1/32 scram-sha-256
@@ -83,25 +83,28 @@ host all all ::1/128 scram-sha-256
 local replication all peer
 ";
 
-pub(super) fn make(old: &OldServer<'_>) -> Result<()> {
+pub(super) fn create(old: &OldServer<'_>) -> Result<()> {
     let (etc, port) = (old.etc.display().to_string(), old.port()?.to_string());
-    write(&old.etc.join("password"), PASSWORD)?;
-    let args = ["-D", old.data(), "--auth-local=peer", "--auth-host=scram-sha-256", "--encoding=UTF8", "--locale=C.UTF-8"];
+    write_owned(&old.etc.join("password"), PASSWORD)?;
+    let args = ["-D", old.data_dir(), "--auth-local=peer", "--auth-host=scram-sha-256", "--encoding=UTF8", "--locale=C.UTF-8"];
     let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).chain([format!("--pwfile={etc}/password")]).collect();
-    old.tool("initdb", &args)?;
-    write(&old.etc.join("postgresql.conf"), FILE.replace("DATA", old.data()).replace("ETC", &etc).replace("PORT", &port))?;
-    write(&old.etc.join("conf.d/tuned.conf"), MORE)?;
-    write(&old.etc.join("pg_hba.conf"), [REMARK, RULES.as_bytes()].concat())?;
+    old.run_tool("initdb", &args)?;
+    write_owned(
+        &old.etc.join("postgresql.conf"),
+        MAIN_CONF.replace("DATA", old.data_dir()).replace("ETC", &etc).replace("PORT", &port),
+    )?;
+    write_owned(&old.etc.join("conf.d/tuned.conf"), TUNED_CONF)?;
+    write_owned(&old.etc.join("pg_hba.conf"), [LATIN1_COMMENT, HBA_CONF.as_bytes()].concat())?;
     for name in ["postgresql.conf", "pg_hba.conf"] {
-        // These do not count, and come back with the old place.
-        let file = Path::new(old.data()).join(name);
-        write(&file, [REMARK, std::fs::read(&file)?.as_slice()].concat())?;
+        // The server does not use these files, but undoing the adoption restores them.
+        let file = Path::new(old.data_dir()).join(name);
+        write_owned(&file, [LATIN1_COMMENT, std::fs::read(&file)?.as_slice()].concat())?;
     }
-    write(&old.etc.join("pg_ident.conf"), "")
+    write_owned(&old.etc.join("pg_ident.conf"), "")
 }
 
-/// Whether a rule of the old server's counts on this one.
-pub(super) async fn keeps_outsiders_out(port: u16) -> bool {
+/// Whether the server on `port` enforces the old server's `reject` rule.
+pub(super) async fn rejects_outsider(port: u16) -> bool {
     let options = PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(port).username("outsider").password("outside");
     let refused = options.database("shop").ssl_mode(PgSslMode::Disable).connect().await.err();
     refused.is_some_and(|error| error.to_string().contains("pg_hba.conf rejects connection"))
@@ -109,13 +112,13 @@ pub(super) async fn keeps_outsiders_out(port: u16) -> bool {
 
 pub(super) fn command(old: &OldServer<'_>) -> (&'static str, Vec<String>) {
     let file = format!("config_file={}/postgresql.conf", old.etc.display());
-    ("postgres", vec!["-D".to_owned(), old.data().to_owned(), "-c".to_owned(), file])
+    ("postgres", vec!["-D".to_owned(), old.data_dir().to_owned(), "-c".to_owned(), file])
 }
 
 pub(super) async fn fill(old: &OldServer<'_>, rows: u32) -> Result<()> {
     let (port, app) = (old.port()?, old.cluster.application());
-    let first = Way::postgres(port, "postgres");
-    let whole = [
+    let admin = Connector::postgres(port, "postgres");
+    let global_statements = [
         "CREATE DATABASE shop".to_owned(),
         "CREATE ROLE outsider LOGIN PASSWORD 'outside'".to_owned(),
         format!("CREATE ROLE {} LOGIN PASSWORD '{}'", app.user, app.password),
@@ -123,10 +126,10 @@ pub(super) async fn fill(old: &OldServer<'_>, rows: u32) -> Result<()> {
         "ALTER SYSTEM SET random_page_cost = 1.5".to_owned(),
         "SELECT pg_reload_conf()".to_owned(),
     ];
-    for statement in whole {
-        first.texts(&statement).await.with_context(|| statement.clone())?;
+    for statement in global_statements {
+        admin.query(&statement).await.with_context(|| statement.clone())?;
     }
-    let shop = Way::postgres(port, "shop");
+    let shop = Connector::postgres(port, "shop");
     let statements = [
         "CREATE TABLE orders (id bigserial PRIMARY KEY, customer int, amount numeric(10,2), note text)".to_owned(),
         format!("INSERT INTO orders (customer, amount, note) SELECT n % 9, n, repeat('x', 60) FROM generate_series(1, {rows}) n"),
@@ -140,7 +143,7 @@ pub(super) async fn fill(old: &OldServer<'_>, rows: u32) -> Result<()> {
         "GRANT SELECT, INSERT ON orders TO staff".to_owned(),
     ];
     for statement in statements {
-        shop.texts(&statement).await.with_context(|| statement.clone())?;
+        shop.query(&statement).await.with_context(|| statement.clone())?;
     }
     Ok(())
 }

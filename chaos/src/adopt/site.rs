@@ -1,13 +1,13 @@
-//! Two sites: one cluster follows the other, takes its place, and is followed by it.
+//! Standby clusters: site b replicates from site a, is promoted, and a becomes its standby.
 //!
 //! ```text
-//!   a serves, b follows ─► primaries of a are killed in turns, and members of b ─► b takes over: a follows it
-//!     ─► every row, once ─► b is lost: a takes over ─► b comes back, and follows ─► the same the other way round
-//!     ─► both are away in turns, and each serves alone: whoever comes back last stops ─► a planned change back
-//!     ─► a is restored to an earlier instant: b copies it
+//!   a is active, b standby ─► primaries of a and members of b are killed in turn ─► cutover to b, a becomes standby
+//!     ─► check all rows ─► b is lost, a is promoted ─► b returns as standby ─► the same with the roles swapped
+//!     ─► each site takes writes while the other is down; the last to return stops ─► planned cutover back
+//!     ─► a is restored to an earlier point in time, and b is recloned
 //! ```
 
-mod restored;
+mod pitr;
 
 use std::time::{Duration, Instant};
 
@@ -18,135 +18,137 @@ use regent_core::{EngineKind, MemberId};
 use serde_json::json;
 
 use super::ledger::ROW_COUNTS;
-use super::move_in::{Writers, change_settings, every_row, regentctl, words};
+use super::migration::{Writers, check_rows, edit_configs, output_text, regentctl};
 use super::postgres;
-use super::snapshot::Way;
+use super::snapshot::Connector;
 use crate::cluster::Cluster;
 use crate::ensure_in_time;
 use crate::options::ClusterOptions;
 use crate::verdict::{Verdict, worst};
-use restored::restore;
+use pitr::restore;
 
-/// For all members of a cluster to have copied, or to be whole again.
-const WHOLE: Duration = Duration::from_secs(180);
-/// Nobody may be kept from writing for longer by a planned change; on a machine that has nothing else to do it is a tenth of this.
-const GAP: Duration = Duration::from_secs(10);
-/// What may be lost with a site: the writes of so long.
-const LATE: Duration = Duration::from_secs(3);
+/// Time for all members of a cluster to be cloned, or to become healthy again.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(180);
+/// Longest write outage that a planned cutover may cause. On an idle machine it takes a tenth of this.
+const MAX_GAP: Duration = Duration::from_secs(10);
+/// Only writes this recent may be lost with a site.
+const LOSS_WINDOW: Duration = Duration::from_secs(3);
 
 /// Options of `regent-chaos second-site`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
-    /// Both clusters.
+    /// Options of both clusters.
     #[command(flatten)]
     pub cluster: ClusterOptions,
-    /// So often the primary of the first site is killed.
+    /// Number of times to kill the first site's primary.
     #[arg(long, default_value_t = 2)]
     pub kills: u32,
-    /// Only this part of what follows.
+    /// Run only this stage after the kills.
     #[arg(long, value_enum)]
-    pub only: Option<Part>,
+    pub only: Option<Stage>,
 }
 
-/// What becomes of the sites.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Part {
-    /// They change places in order.
+pub enum Stage {
+    /// Planned cutover: the sites swap roles.
     Change,
-    /// One is lost, and comes back.
+    /// The active site is lost, and returns.
     Loss,
-    /// Each serves while the other one is away.
+    /// Split brain: each site takes writes while the other is down.
     Meeting,
-    /// The one that is followed is brought back to an earlier instant.
+    /// The active site is restored to an earlier point in time.
     Restore,
 }
 
-/// Runs the scenario.
-///
-/// # Errors
-/// What went wrong, with the ends of the logs.
 pub async fn run(options: &Options) -> Result<Verdict> {
-    let one = options.cluster.builder()?.idle(true).start().await.context("prepare the first site")?;
-    let two = options.cluster.builder()?.idle(true).beside(&one).start().await.context("prepare the second site")?;
-    let played = play(&one, &two, options).await;
-    if played.is_err() {
-        eprintln!("{}", two.tails(40));
+    let first = options.cluster.builder()?.idle(true).start().await.context("prepare the first site")?;
+    let second = options.cluster.builder()?.idle(true).sibling_of(&first).start().await.context("prepare the second site")?;
+    let result = run_steps(&first, &second, options).await;
+    if result.is_err() {
+        eprintln!("{}", second.log_tails(40));
     }
-    let ended = two.shut_down().await;
-    one.conclude(worst(played, ended)).await
+    let shutdown = second.shut_down().await;
+    first.conclude(worst(result, shutdown)).await
 }
 
-async fn play(one: &Cluster, two: &Cluster, options: &Options) -> Result<()> {
-    let began = Instant::now();
-    let say = |text: &str| println!("{:5.1} s  {text}", began.elapsed().as_secs_f64());
-    let root = one.base().join("root-password");
-    std::fs::write(&root, postgres::PASSWORD)?;
-    for cluster in [one, two] {
-        change_settings(cluster, |settings| {
+async fn run_steps(first: &Cluster, second: &Cluster, options: &Options) -> Result<()> {
+    let started = Instant::now();
+    let log = |text: &str| println!("{:5.1} s  {text}", started.elapsed().as_secs_f64());
+    let password_file = first.base_dir().join("root-password");
+    std::fs::write(&password_file, postgres::PASSWORD)?;
+    for cluster in [first, second] {
+        edit_configs(cluster, |settings| {
             if !settings["database"].is_null() {
-                settings["database"]["root_password_file"] = json!(root);
+                settings["database"]["root_password_file"] = json!(password_file);
             }
         })?;
     }
-    start(one)?;
-    one.wait_healthy(WHOLE).await.context("the first site")?;
-    let way = Way::application(one, routers(one)[0]);
-    way.texts("CREATE TABLE moved (writer int, number int)").await.context("make a table")?;
-    say("the first site serves");
+    start(first)?;
+    first.wait_healthy(HEALTH_TIMEOUT).await.context("the first site")?;
+    let db = Connector::application(first, routers(first)[0]);
+    db.query("CREATE TABLE moved (writer int, number int)").await.context("make a table")?;
+    log("the first site serves");
 
-    name(two, one)?;
-    start(two)?;
-    let writers = Writers::start(one, &[routers(one), routers(two)].concat());
-    two.wait_until("the second site follows", WHOLE, |view| follow(view, two.databases().count())).await?;
-    say("the second site follows it, and takes no writes");
-    ensure!(Way::application(two, two.members()[0].ports.database).texts("INSERT INTO moved VALUES (0, 0)").await.is_err());
+    set_source(second, first)?;
+    start(second)?;
+    let writers = Writers::start(first, &[routers(first), routers(second)].concat());
+    second.wait_until("the second site follows", HEALTH_TIMEOUT, |view| replicates(view, second.databases().count())).await?;
+    log("the second site follows it, and takes no writes");
+    ensure!(
+        Connector::application(second, second.members()[0].ports.database)
+            .query("INSERT INTO moved VALUES (0, 0)")
+            .await
+            .is_err()
+    );
     for args in [&["switchover", "--yes"][..], &["failover", "--allow-data-loss", "--yes"]] {
-        let refused = regentctl(two, args)?;
-        ensure!(!refused.status.success() && words(&refused).contains("take-over"), "{args:?}: {}", words(&refused));
+        let refused = regentctl(second, args)?;
+        ensure!(!refused.status.success() && output_text(&refused).contains("take-over"), "{args:?}: {}", output_text(&refused));
     }
-    // Its own way back.
-    name(one, two)?;
-    for member in one.members() {
-        one.kill_agent(member.id)?;
+    // The first site needs this to become a standby later.
+    set_source(first, second)?;
+    for member in first.members() {
+        first.kill_agent(member.id)?;
     }
-    one.wait_healthy(WHOLE).await?;
+    first.wait_healthy(HEALTH_TIMEOUT).await?;
 
-    let copies = copied(two);
+    let copies = count_clones(second);
     for number in 0..options.kills {
-        let (view, primary) = (one.view().await?, one.primary().await?);
-        one.kill_server(primary)?;
-        one.wait_served_after(view.epoch, WHOLE).await?;
-        let other = two.members()[number as usize % two.members().len()].id;
-        two.kill_member(other, Duration::from_secs(1))?;
-        writers.go_on().await?;
-        one.wait_healthy(WHOLE).await?;
-        two.wait_until("the second site follows on", WHOLE, |view| follow(view, two.databases().count())).await?;
-        say(&format!("{primary} was killed, and {other} of the second site: both go on"));
+        let (view, primary) = (first.view().await?, first.primary().await?);
+        first.kill_server(primary)?;
+        first.wait_served_after(view.epoch, HEALTH_TIMEOUT).await?;
+        let other = second.members()[number as usize % second.members().len()].id;
+        second.kill_member(other, Duration::from_secs(1))?;
+        writers.wait_progress().await?;
+        first.wait_healthy(HEALTH_TIMEOUT).await?;
+        second
+            .wait_until("the second site follows on", HEALTH_TIMEOUT, |view| replicates(view, second.databases().count()))
+            .await?;
+        log(&format!("{primary} was killed, and {other} of the second site: both go on"));
     }
-    ensure!(copied(two) == copies, "a member of the second site was copied anew");
+    ensure!(count_clones(second) == copies, "a member of the second site was copied anew");
 
     match options.only {
-        Some(Part::Change) => exchange(two, one, writers, &say).await,
-        Some(Part::Loss) => {
+        Some(Stage::Change) => swap_roles(second, first, writers, &log).await,
+        Some(Stage::Loss) => {
             writers.stop().await?;
-            lose(two, one, &say).await
+            lose_site(second, first, &log).await
         }
-        Some(Part::Meeting) => {
+        Some(Stage::Meeting) => {
             writers.stop().await?;
-            meet(two, one, &say).await
+            split_brain(second, first, &log).await
         }
-        Some(Part::Restore) => {
+        Some(Stage::Restore) => {
             writers.stop().await?;
-            restore(one, two, &say).await
+            restore(first, second, &log).await
         }
         None => {
-            exchange(two, one, writers, &say).await?;
-            lose(one, two, &say).await?;
-            lose(two, one, &say).await?;
-            meet(one, two, &say).await?;
-            let writers = begin(two, one).await?;
-            exchange(one, two, writers, &say).await?;
-            restore(one, two, &say).await
+            swap_roles(second, first, writers, &log).await?;
+            lose_site(first, second, &log).await?;
+            lose_site(second, first, &log).await?;
+            split_brain(first, second, &log).await?;
+            let writers = restart_writers(second, first).await?;
+            swap_roles(first, second, writers, &log).await?;
+            restore(first, second, &log).await
         }
     }
 }
@@ -155,160 +157,163 @@ fn routers(cluster: &Cluster) -> Vec<u16> {
     cluster.databases().map(|member| member.ports.read_write).collect()
 }
 
-/// Writers that count from one again, where `serves` does.
-async fn begin(serves: &Cluster, other: &Cluster) -> Result<Writers> {
-    Way::application(serves, routers(serves)[0]).texts("TRUNCATE TABLE moved").await?;
-    let writers = Writers::start(serves, &[routers(serves), routers(other)].concat());
-    writers.go_on().await?;
+/// Empties the table on `active`, and starts writers that count from 1 again.
+async fn restart_writers(active: &Cluster, standby: &Cluster) -> Result<Writers> {
+    Connector::application(active, routers(active)[0]).query("TRUNCATE TABLE moved").await?;
+    let writers = Writers::start(active, &[routers(active), routers(standby)].concat());
+    writers.wait_progress().await?;
     Ok(writers)
 }
 
-/// `one` takes over from `two` in order, and is followed by it.
-async fn exchange(one: &Cluster, two: &Cluster, writers: Writers, say: &impl Fn(&str)) -> Result<()> {
-    writers.longest_gap();
-    change(one, "take-over", &["take-over", "--yes"]).await?;
-    writers.go_on().await.context("at the other site")?;
-    let gap = writers.longest_gap();
-    one.wait_healthy(WHOLE).await?;
-    two.wait_until("the site that served follows", WHOLE, |view| follow(view, two.databases().count())).await?;
-    say(&format!("the sites have changed places; no writer waited longer than {:.2} s", gap.as_secs_f64()));
-    let told = writers.stop().await?;
-    say(&every_row(&Way::application(one, routers(one)[0]), &told).await?);
-    ensure_in_time!(gap < GAP, "nobody could write for {gap:?}");
+/// Planned cutover from `old` to `new`. `old` becomes the standby.
+async fn swap_roles(new: &Cluster, old: &Cluster, writers: Writers, log: &impl Fn(&str)) -> Result<()> {
+    writers.take_longest_gap();
+    retry_regentctl(new, "take-over", &["take-over", "--yes"]).await?;
+    writers.wait_progress().await.context("at the other site")?;
+    let gap = writers.take_longest_gap();
+    new.wait_healthy(HEALTH_TIMEOUT).await?;
+    old.wait_until("the site that served follows", HEALTH_TIMEOUT, |view| replicates(view, old.databases().count())).await?;
+    log(&format!("the sites have changed places; no writer waited longer than {:.2} s", gap.as_secs_f64()));
+    let ledger = writers.stop().await?;
+    log(&check_rows(&Connector::application(new, routers(new)[0]), &ledger).await?);
+    ensure_in_time!(gap < MAX_GAP, "nobody could write for {gap:?}");
     Ok(())
 }
 
-/// The site that serves, `two`, is gone at once; it comes back later.
-async fn lose(one: &Cluster, two: &Cluster, say: &impl Fn(&str)) -> Result<()> {
-    let writers = begin(two, one).await?;
-    let refused = regentctl(one, &["take-over", "--lost", "--yes"])?;
-    ensure!(!refused.status.success(), "a site that answers was given up: {}", words(&refused));
+/// Kills the active site `old` and promotes `new`. `old` then returns as the standby.
+async fn lose_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<()> {
+    let writers = restart_writers(old, new).await?;
+    let refused = regentctl(new, &["take-over", "--lost", "--yes"])?;
+    ensure!(!refused.status.success(), "a site that answers was given up: {}", output_text(&refused));
     // Some rows must be too old to be lost, or the check below could not fail.
-    tokio::time::sleep(2 * LATE).await;
-    let unreplicated_since = Instant::now() - LATE;
-    for member in two.members() {
-        two.stop_member(member.id)?;
+    tokio::time::sleep(2 * LOSS_WINDOW).await;
+    let unreplicated_since = Instant::now() - LOSS_WINDOW;
+    for member in old.members() {
+        old.stop_member(member.id)?;
     }
-    let at = Instant::now();
-    change(one, "take-over --lost", &["take-over", "--lost", "--yes"]).await?;
-    writers.go_on().await.context("at the first site")?;
-    say(&format!("the site that served was lost, and the other one serves after {:.1} s", at.elapsed().as_secs_f64()));
-    let copies = copied(two);
-    start(two)?;
-    let keeps = |member: &&MemberView| member.why_not.contains("regentctl reinit");
-    let has_compared = |view: &ClusterView| follow(view, two.databases().count() - view.members.iter().filter(keeps).count());
-    let view = two.wait_until("each member of the lost site follows, or keeps its data", WHOLE, has_compared).await?;
-    ensure!(copied(two) == copies, "unreplicated writes were discarded without a command");
-    for member in view.members.iter().filter(keeps) {
-        let given_up = regentctl(two, &["reinit", &member.id.to_string(), "--force", "--yes"])?;
-        ensure!(given_up.status.success(), "regentctl reinit {}: {}", member.id, words(&given_up));
-        say(&format!("{} kept its unreplicated writes until `regentctl reinit`", member.id));
+    let lost_at = Instant::now();
+    retry_regentctl(new, "take-over --lost", &["take-over", "--lost", "--yes"]).await?;
+    writers.wait_progress().await.context("at the first site")?;
+    log(&format!("the site that served was lost, and the other one serves after {:.1} s", lost_at.elapsed().as_secs_f64()));
+    let copies = count_clones(old);
+    start(old)?;
+    let diverged = |member: &&MemberView| member.why_not.contains("regentctl reinit");
+    let is_settled =
+        |view: &ClusterView| replicates(view, old.databases().count() - view.members.iter().filter(diverged).count());
+    let view = old.wait_until("each member of the lost site follows, or keeps its data", HEALTH_TIMEOUT, is_settled).await?;
+    ensure!(count_clones(old) == copies, "unreplicated writes were discarded without a command");
+    for member in view.members.iter().filter(diverged) {
+        let reclone = regentctl(old, &["reinit", &member.id.to_string(), "--force", "--yes"])?;
+        ensure!(reclone.status.success(), "regentctl reinit {}: {}", member.id, output_text(&reclone));
+        log(&format!("{} kept its unreplicated writes until `regentctl reinit`", member.id));
     }
-    two.wait_until("the lost site follows", WHOLE, |view| follow(view, two.databases().count())).await?;
-    one.wait_healthy(WHOLE).await?;
-    let told = writers.stop().await?;
-    let way = Way::application(one, routers(one)[0]);
-    let lost = told.check(&way.texts(ROW_COUNTS).await?, Some(unreplicated_since..at))?;
-    say(&format!("it came back, and follows: {lost} of {} acknowledged rows were lost with it", told.acknowledged.len()));
-    same_rows(one, two).await
+    old.wait_until("the lost site follows", HEALTH_TIMEOUT, |view| replicates(view, old.databases().count())).await?;
+    new.wait_healthy(HEALTH_TIMEOUT).await?;
+    let ledger = writers.stop().await?;
+    let db = Connector::application(new, routers(new)[0]);
+    let lost = ledger.check(&db.query(ROW_COUNTS).await?, Some(unreplicated_since..lost_at))?;
+    log(&format!("it came back, and follows: {lost} of {} acknowledged rows were lost with it", ledger.acknowledged.len()));
+    wait_same_rows(new, old).await
 }
 
-/// Until each member of `two` holds what `one` does, which serves.
-async fn same_rows(one: &Cluster, two: &Cluster) -> Result<()> {
+/// Waits until every member of `standby` has the same rows as `active`.
+async fn wait_same_rows(active: &Cluster, standby: &Cluster) -> Result<()> {
     let sum = "SELECT writer, count(*), sum(number) FROM moved GROUP BY writer ORDER BY writer";
-    let (way, until) = (Way::application(one, routers(one)[0]), Instant::now() + WHOLE);
-    for member in two.databases() {
-        let back = Way::application(two, member.ports.database);
-        while back.texts(sum).await.ok() != Some(way.texts(sum).await?) {
-            ensure!(Instant::now() < until, "the two sites hold different rows: see {}", member.id);
+    let (db, deadline) = (Connector::application(active, routers(active)[0]), Instant::now() + HEALTH_TIMEOUT);
+    for member in standby.databases() {
+        let replica = Connector::application(standby, member.ports.database);
+        while replica.query(sum).await.ok() != Some(db.query(sum).await?) {
+            ensure!(Instant::now() < deadline, "the two sites hold different rows: see {}", member.id);
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
     Ok(())
 }
 
-/// `two` serves, then `one`, then `two` again, each while the other one is away. When `one` is back it takes no more writes, and gives nothing
-/// up before a person says so.
-async fn meet(one: &Cluster, two: &Cluster, say: &impl Fn(&str)) -> Result<()> {
+/// `active`, then `standby`, then `active` again take writes, each while the other is down. When `standby` returns, it must
+/// refuse writes and keep its data until an operator reclones it.
+async fn split_brain(standby: &Cluster, active: &Cluster, log: &impl Fn(&str)) -> Result<()> {
     let stop = |cluster: &Cluster| cluster.members().iter().try_for_each(|member| cluster.stop_member(member.id).map(drop));
-    stop(two)?;
-    change(one, "take-over --lost", &["take-over", "--lost", "--yes"]).await?;
-    write(one, 1001).await?;
-    stop(one)?;
-    start(two)?;
-    two.wait_healthy(WHOLE).await.context("the site that was given up, alone")?;
-    write(two, 1002).await?;
-    let copies = copied(one);
-    start(one)?;
-    let keeps = |view: &ClusterView| {
-        let kept = view.members.iter().filter(|member| member.why_not.contains("regentctl reinit")).count();
-        view.primary.is_some_and(MemberId::is_outside) && kept >= one.databases().count()
+    stop(active)?;
+    retry_regentctl(standby, "take-over --lost", &["take-over", "--lost", "--yes"]).await?;
+    insert_row(standby, 1001).await?;
+    stop(standby)?;
+    start(active)?;
+    active.wait_healthy(HEALTH_TIMEOUT).await.context("the site that was given up, alone")?;
+    insert_row(active, 1002).await?;
+    let copies = count_clones(standby);
+    start(standby)?;
+    let all_diverged = |view: &ClusterView| {
+        let diverged = view.members.iter().filter(|member| member.why_not.contains("regentctl reinit")).count();
+        view.primary.is_some_and(MemberId::is_source) && diverged >= standby.databases().count()
     };
-    one.wait_until("whoever comes back last stops, and keeps what it holds", WHOLE, keeps).await?;
-    ensure!(copied(one) == copies, "what people had written there was given up");
-    say("each site has served alone; the one that came back last takes no more writes, and keeps what it holds");
-    for member in one.databases() {
-        let given_up = regentctl(one, &["reinit", &member.id.to_string(), "--force", "--yes"])?;
-        ensure!(given_up.status.success(), "regentctl reinit {}: {}", member.id, words(&given_up));
+    standby.wait_until("whoever comes back last stops, and keeps what it holds", HEALTH_TIMEOUT, all_diverged).await?;
+    ensure!(count_clones(standby) == copies, "what people had written there was given up");
+    log("each site has served alone; the one that came back last takes no more writes, and keeps what it holds");
+    for member in standby.databases() {
+        let reclone = regentctl(standby, &["reinit", &member.id.to_string(), "--force", "--yes"])?;
+        ensure!(reclone.status.success(), "regentctl reinit {}: {}", member.id, output_text(&reclone));
     }
-    one.wait_until("it follows once a person has said so", WHOLE, |view| follow(view, one.databases().count())).await?;
-    let rows = Way::application(two, routers(two)[0]).texts("SELECT DISTINCT writer FROM moved WHERE writer > 1000").await?;
+    standby
+        .wait_until("it follows once a person has said so", HEALTH_TIMEOUT, |view| replicates(view, standby.databases().count()))
+        .await?;
+    let rows =
+        Connector::application(active, routers(active)[0]).query("SELECT DISTINCT writer FROM moved WHERE writer > 1000").await?;
     ensure!(rows == ["1002"], "the site that went on has {rows:?}");
-    say("it follows the other one, as a person wanted");
+    log("it follows the other one, as a person wanted");
     Ok(())
 }
 
-/// Its routers may have to hear first who serves. A row that is there twice does no harm here.
-async fn write(cluster: &Cluster, writer: u32) -> Result<()> {
-    let (way, until) = (Way::application(cluster, routers(cluster)[0]), Instant::now() + GAP);
+/// Retries, because the routers may not know the primary yet. A duplicate row is harmless here.
+async fn insert_row(cluster: &Cluster, writer: u32) -> Result<()> {
+    let (db, deadline) = (Connector::application(cluster, routers(cluster)[0]), Instant::now() + MAX_GAP);
     let insert = format!("INSERT INTO moved VALUES ({writer}, 1)");
-    while let Err(error) = way.texts(&insert).await {
-        ensure_in_time!(Instant::now() < until, "write to the site that is left: {error:#}");
+    while let Err(error) = db.query(&insert).await {
+        ensure_in_time!(Instant::now() < deadline, "write to the site that is left: {error:#}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     Ok(())
 }
 
-/// Names `other` as the site that `cluster` follows.
-fn name(cluster: &Cluster, other: &Cluster) -> Result<()> {
-    let api: Vec<String> = other.members().iter().map(|member| member.api_address()).collect();
-    let login = if other.engine() == EngineKind::Postgres { "postgres" } else { "root" };
-    let secret = if cluster.members()[0].id < other.members()[0].id { cluster.base() } else { other.base() };
+/// Configures `source` as the site from which `cluster` replicates.
+fn set_source(cluster: &Cluster, source: &Cluster) -> Result<()> {
+    let api: Vec<String> = source.members().iter().map(|member| member.api_address()).collect();
+    let login = if source.engine() == EngineKind::Postgres { "postgres" } else { "root" };
+    let secret_dir = if cluster.members()[0].id < source.members()[0].id { cluster.base_dir() } else { source.base_dir() };
     let move_in = json!({
-        "site": { "api": api, "token_file": other.token_file(), "ca_file": other.tls_dir().join("ca.pem") },
-        "login": login, "password_file": secret.join("root-password"),
+        "site": { "api": api, "token_file": source.token_file(), "ca_file": source.tls_dir().join("ca.pem") },
+        "login": login, "password_file": secret_dir.join("root-password"),
     });
-    change_settings(cluster, |settings| settings["move_in"] = move_in.clone())
+    edit_configs(cluster, |settings| settings["move_in"] = move_in.clone())
 }
 
 fn start(cluster: &Cluster) -> Result<()> {
     cluster.members().iter().try_for_each(|member| cluster.start_member(member.id))
 }
 
-/// Repeated while it is refused for what passes.
-async fn change(cluster: &Cluster, what: &str, args: &[&str]) -> Result<()> {
-    let until = Instant::now() + WHOLE;
+/// Retries the command, because a refusal may be transient.
+async fn retry_regentctl(cluster: &Cluster, label: &str, args: &[&str]) -> Result<()> {
+    let deadline = Instant::now() + HEALTH_TIMEOUT;
     loop {
-        let done = regentctl(cluster, args)?;
-        if done.status.success() {
-            println!("         {}", words(&done).trim().replace('\n', "\n         "));
+        let output = regentctl(cluster, args)?;
+        if output.status.success() {
+            println!("         {}", output_text(&output).trim().replace('\n', "\n         "));
             return Ok(());
         }
-        ensure_in_time!(Instant::now() < until, "regentctl {what}: {}", words(&done));
-        println!("         refused: {}", words(&done).trim());
+        ensure_in_time!(Instant::now() < deadline, "regentctl {label}: {}", output_text(&output));
+        println!("         refused: {}", output_text(&output).trim());
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 
-fn follow(view: &ClusterView, wanted: usize) -> bool {
-    let follows = |member: &&regent_core::view::MemberView| {
-        !member.id.is_outside() && member.role == Role::Replica && member.lag.is_some() && member.why_not.is_empty()
+fn replicates(view: &ClusterView, min_replicas: usize) -> bool {
+    let is_replica = |member: &&regent_core::view::MemberView| {
+        !member.id.is_source() && member.role == Role::Replica && member.lag.is_some() && member.why_not.is_empty()
     };
-    view.primary.is_some_and(MemberId::is_outside) && view.members.iter().filter(follows).count() >= wanted
+    view.primary.is_some_and(MemberId::is_source) && view.members.iter().filter(is_replica).count() >= min_replicas
 }
 
-/// How often a member was copied.
-fn copied(cluster: &Cluster) -> usize {
+fn count_clones(cluster: &Cluster) -> usize {
     let logs = cluster.logs().into_iter().filter_map(|log| std::fs::read_to_string(log).ok());
     logs.map(|log| log.matches("The copy is in place").count()).sum()
 }

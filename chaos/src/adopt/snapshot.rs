@@ -1,4 +1,4 @@
-//! What a server holds, as text that can be compared.
+//! Snapshots of a server's content and parameters, as comparable text.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -9,66 +9,61 @@ use sqlx::mysql::{MySqlConnectOptions, MySqlConnection, MySqlSslMode};
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Row as _, raw_sql};
 
-use super::{family, postgres};
+use super::{mysql_family, postgres};
 use crate::cluster::Cluster;
 
-/// How people's superuser gets in.
+/// Connection options for one account. The `Mysql` variants in this file also cover MariaDB.
 #[derive(Clone)]
-pub(super) enum Way {
-    Family(Box<MySqlConnectOptions>),
+pub(super) enum Connector {
+    Mysql(Box<MySqlConnectOptions>),
     Postgres(Box<PgConnectOptions>),
 }
 
-/// Everything that must be the same afterwards, by name.
+/// Everything that an adoption or migration must preserve.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Snapshot {
-    facts: BTreeMap<&'static str, Vec<String>>,
+    content: BTreeMap<&'static str, Vec<String>>,
     settings: BTreeMap<String, String>,
-    /// Settings that people have made.
+    /// Parameters that the server's operator has changed.
     tuned: &'static [&'static str],
 }
 
-/// A connection.
 pub(super) enum Session {
-    Family(Box<MySqlConnection>),
+    Mysql(Box<MySqlConnection>),
     Postgres(Box<PgConnection>),
 }
-
-// === impl Session ===
 
 impl Session {
     pub(super) async fn run(&mut self, sql: &str) -> Result<()> {
         let sql = AssertSqlSafe(sql.to_owned());
         match self {
-            Self::Family(connection) => raw_sql(sql).execute(&mut **connection).await.map(drop)?,
+            Self::Mysql(connection) => raw_sql(sql).execute(&mut **connection).await.map(drop)?,
             Self::Postgres(connection) => raw_sql(sql).execute(&mut **connection).await.map(drop)?,
         }
         Ok(())
     }
 }
 
-// === impl Way ===
-
-impl Way {
-    pub(super) fn family(socket: &Path) -> Self {
+impl Connector {
+    pub(super) fn mysql(socket: &Path) -> Self {
         let options =
             MySqlConnectOptions::new().socket(socket).username("root").database("mysql").ssl_mode(MySqlSslMode::Disabled);
         let options = options.pipes_as_concat(false).no_engine_substitution(false).timezone(None).set_names(false);
-        Self::Family(Box::new(options.disable_statement_logging()))
+        Self::Mysql(Box::new(options.disable_statement_logging()))
     }
 
     pub(super) fn postgres(port: u16, database: &str) -> Self {
         Self::postgres_as(port, database, postgres::SUPERUSER)
     }
 
-    /// Somebody else with the same password.
+    /// Connects as `user`, who must have the superuser's password.
     pub(super) fn postgres_as(port: u16, database: &str, user: &str) -> Self {
         let options = PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(port).username(user);
         let options = options.password(postgres::PASSWORD).database(database).ssl_mode(PgSslMode::Disable);
         Self::Postgres(Box::new(options.disable_statement_logging()))
     }
 
-    /// An ordinary account, as an application comes.
+    /// Connects with the application's unprivileged account.
     pub(super) fn application(cluster: &Cluster, port: u16) -> Self {
         let app = cluster.application();
         match cluster.engine() {
@@ -81,27 +76,26 @@ impl Way {
                 let options = MySqlConnectOptions::new().host("127.0.0.1").port(port).username(&app.user);
                 let options = options.password(&app.password).database(&app.database).ssl_mode(MySqlSslMode::Preferred);
                 let options = options.pipes_as_concat(false).no_engine_substitution(false).timezone(None).set_names(false);
-                Self::Family(Box::new(options.disable_statement_logging()))
+                Self::Mysql(Box::new(options.disable_statement_logging()))
             }
         }
     }
 
-    /// A connection that is kept.
     pub(super) async fn open(&self) -> Result<Session> {
         Ok(match self {
-            Self::Family(options) => Session::Family(Box::new(options.connect().await?)),
+            Self::Mysql(options) => Session::Mysql(Box::new(options.connect().await?)),
             Self::Postgres(options) => Session::Postgres(Box::new(options.connect().await?)),
         })
     }
 
-    /// The rows of one statement, their columns joined.
-    pub(super) async fn texts(&self, sql: &str) -> Result<Vec<String>> {
+    /// Runs one statement on a new connection. Returns each row with its columns joined by ` | `.
+    pub(super) async fn query(&self, sql: &str) -> Result<Vec<String>> {
         let sql = AssertSqlSafe(sql.to_owned());
         let joined = |columns: Vec<Option<String>>| {
             columns.into_iter().map(|text| text.unwrap_or_else(|| "NULL".to_owned())).collect::<Vec<_>>().join(" | ")
         };
         Ok(match self {
-            Self::Family(options) => {
+            Self::Mysql(options) => {
                 let rows = raw_sql(sql).fetch_all(&mut options.connect().await?).await?;
                 let text =
                     |row: &sqlx::mysql::MySqlRow, column| row.try_get_unchecked::<Option<String>, _>(column).unwrap_or_default();
@@ -117,57 +111,55 @@ impl Way {
     }
 }
 
-// === impl Snapshot ===
-
 impl Snapshot {
-    pub(super) async fn take(engine: EngineKind, way: &Way) -> Result<Self> {
-        let (questions, settings, tuned) = match engine {
-            EngineKind::Postgres => (postgres::HOLDS, postgres::SETTINGS, postgres::TUNED),
-            _ => (family::HOLDS, "SHOW GLOBAL VARIABLES", family::TUNED),
+    pub(super) async fn take(engine: EngineKind, db: &Connector) -> Result<Self> {
+        let (queries, settings, tuned) = match engine {
+            EngineKind::Postgres => (postgres::CONTENT_QUERIES, postgres::SETTINGS_QUERY, postgres::TUNED),
+            _ => (mysql_family::CONTENT_QUERIES, "SHOW GLOBAL VARIABLES", mysql_family::TUNED),
         };
-        let mut facts = BTreeMap::new();
-        for (name, sql) in questions {
-            facts.insert(*name, way.texts(sql).await.with_context(|| format!("ask for {name}"))?);
+        let mut content = BTreeMap::new();
+        for (name, sql) in queries {
+            content.insert(*name, db.query(sql).await.with_context(|| format!("ask for {name}"))?);
         }
         let pair = |row: String| row.split_once(" | ").map(|(name, value)| (name.to_lowercase(), value.to_owned()));
-        let settings = way.texts(settings).await?.into_iter().filter_map(pair).collect();
-        Ok(Self { facts, settings, tuned })
+        let settings = db.query(settings).await?.into_iter().filter_map(pair).collect();
+        Ok(Self { content, settings, tuned })
     }
 
     pub(super) async fn of_member(cluster: &Cluster, id: MemberId) -> Result<Self> {
         let member = cluster.member(id)?;
-        let socket = |name: &str| cluster.base().join(&member.name).join("run").join(name);
-        let way = match cluster.engine() {
-            EngineKind::Postgres => Way::postgres(member.ports.database, "shop"),
-            EngineKind::Mysql => Way::family(&socket("mysql.sock")),
-            EngineKind::Mariadb => Way::family(&socket("mariadb.sock")),
+        let socket = |name: &str| cluster.base_dir().join(&member.name).join("run").join(name);
+        let db = match cluster.engine() {
+            EngineKind::Postgres => Connector::postgres(member.ports.database, "shop"),
+            EngineKind::Mysql => Connector::mysql(&socket("mysql.sock")),
+            EngineKind::Mariadb => Connector::mysql(&socket("mariadb.sock")),
         };
-        Self::take(cluster.engine(), &way).await
+        Self::take(cluster.engine(), &db).await
     }
 
-    /// Without the rights of those who have all, and of the server's own: a later series has more of them.
-    pub(super) fn without_almighty(mut self) -> Self {
-        let who = |row: &str| row.split(" | ").next().unwrap_or_default().to_owned();
-        if let Some(rights) = self.facts.get_mut("rights") {
-            let with = |right: &str| -> BTreeSet<String> {
-                rights.iter().filter(|row| row.contains(right)).map(|row| who(row)).collect()
+    /// Drops the privileges of superusers and system accounts, because a later major version adds to them.
+    pub(super) fn without_admins(mut self) -> Self {
+        let grantee = |row: &str| row.split(" | ").next().unwrap_or_default().to_owned();
+        if let Some(grants) = self.content.get_mut("rights") {
+            let holders = |privilege: &str| -> BTreeSet<String> {
+                grants.iter().filter(|row| row.contains(privilege)).map(|row| grantee(row)).collect()
             };
-            let (mut almighty, make_users) = (with(" | SUPER | "), with(" | CREATE USER | "));
-            // A provider has taken SUPER from it, and left the rest.
-            almighty.insert("'root'@'localhost'".to_owned());
-            // MySQL's own upgrade gives these to whoever may make users.
-            let given = [" | CREATE ROLE | ", " | DROP ROLE | ", " | MANAGE_DATA_MASKING_POLICY | "];
-            let is_given = |row: &str| given.iter().any(|right| row.contains(right));
-            rights.retain(|row| !(is_given(row) && make_users.contains(&who(row))));
-            rights.retain(|row| !almighty.contains(&who(row)) && !row.starts_with("'mysql."));
+            let (mut admins, user_admins) = (holders(" | SUPER | "), holders(" | CREATE USER | "));
+            // On a managed server, root lacks SUPER but has all other privileges.
+            admins.insert("'root'@'localhost'".to_owned());
+            // MySQL's own upgrade grants these to every account with CREATE USER.
+            let implied = [" | CREATE ROLE | ", " | DROP ROLE | ", " | MANAGE_DATA_MASKING_POLICY | "];
+            let is_implied = |row: &str| implied.iter().any(|privilege| row.contains(privilege));
+            grants.retain(|row| !(is_implied(row) && user_admins.contains(&grantee(row))));
+            grants.retain(|row| !admins.contains(&grantee(row)) && !row.starts_with("'mysql."));
         }
         self
     }
 
-    /// Fails where anything of people's has become another; `all` settings count for the old server itself.
-    pub(super) fn compare(&self, after: &Self, all: bool) -> Result<()> {
-        for (name, before) in &self.facts {
-            let now = &after.facts[name];
+    /// Fails if content or a tuned parameter changed. `strict` also compares the other parameters, for the old server itself.
+    pub(super) fn compare(&self, after: &Self, strict: bool) -> Result<()> {
+        for (name, before) in &self.content {
+            let now = &after.content[name];
             ensure!(before == now, "{name} are not the same:\n{before:#?}\n{now:#?}");
         }
         for name in self.tuned {
@@ -175,7 +167,10 @@ impl Snapshot {
             ensure!(before.is_some() && before == now, "{name} was {before:?}, and is {now:?}");
         }
         let changed = self.changed_settings(after);
-        ensure!(!all || changed.iter().all(|name| family::MOVES.contains(&name.as_str())), "settings have changed: {changed:?}");
+        ensure!(
+            !strict || changed.iter().all(|name| mysql_family::VOLATILE.contains(&name.as_str())),
+            "settings have changed: {changed:?}"
+        );
         Ok(())
     }
 
@@ -188,7 +183,7 @@ impl Snapshot {
     }
 
     pub(super) fn summary(&self) -> String {
-        self.facts.iter().map(|(name, rows)| format!("{} {name}", rows.len())).collect::<Vec<_>>().join(", ")
+        self.content.iter().map(|(name, rows)| format!("{} {name}", rows.len())).collect::<Vec<_>>().join(", ")
     }
 }
 
@@ -198,7 +193,7 @@ mod tests {
 
     fn snapshot(checksum: &str, tuned: &str, other: &str) -> Snapshot {
         let settings = [("work_mem", tuned), ("fsync", other)].map(|(name, value)| (name.to_owned(), value.to_owned()));
-        Snapshot { facts: [("rows", vec![checksum.to_owned()])].into(), settings: settings.into(), tuned: &["work_mem"] }
+        Snapshot { content: [("rows", vec![checksum.to_owned()])].into(), settings: settings.into(), tuned: &["work_mem"] }
     }
 
     #[test]

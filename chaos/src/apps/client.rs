@@ -7,17 +7,17 @@ use anyhow::{Context as _, Result};
 
 use super::options::Client;
 use super::process::Process;
-use crate::cluster::run_shown;
+use crate::cluster::run_verbose;
 
 /// Builds the clients unless they are cached, and returns their directory.
 pub(super) fn install(clients: &[Client]) -> Result<PathBuf> {
     let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/apps/install.sh"));
     command.args(clients.iter().map(|client| language(*client)));
-    Ok(run_shown(command).context("install the stock clients")?.trim().into())
+    Ok(run_verbose(command).context("install the stock clients")?.trim().into())
 }
 
-pub(super) fn command(client: Client, programs: &Path) -> Command {
-    let dir = programs.join(language(client));
+pub(super) fn command(client: Client, clients_dir: &Path) -> Command {
+    let dir = clients_dir.join(language(client));
     let (program, arguments): (PathBuf, &[&str]) = match client {
         // The optimizing compiler and a parallel collector would take CPU time from the servers.
         Client::Hikari => ("java".into(), &["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", ".:lib/*", "Client"]),

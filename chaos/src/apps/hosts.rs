@@ -13,7 +13,7 @@ use regent_core::{Epoch, MemberId, Settings};
 use super::proxies::{self, Proxy};
 use super::service::{self, Service};
 use super::{DEADLINE, Fault, Options, Platform, Route};
-use crate::cluster::{Cluster, Isolation, Part, Scratch};
+use crate::cluster::{Cluster, Component, Isolation, Scratch};
 use crate::ensure_in_time;
 use crate::suite::switch_over;
 use crate::workload::Targets;
@@ -54,9 +54,9 @@ impl Hosts {
 
     /// Asks the member itself first, because the Raft leader may still show its report from before the restart.
     async fn wait_rejoined(&self, id: MemberId) -> Result<()> {
-        let began = Instant::now();
+        let started = Instant::now();
         while !matches!(self.cluster.get(id, "/read-only").await, Ok((200, _))) {
-            ensure_in_time!(began.elapsed() < DEADLINE, "{id} did not rejoin within {DEADLINE:?}");
+            ensure_in_time!(started.elapsed() < DEADLINE, "{id} did not rejoin within {DEADLINE:?}");
             tokio::time::sleep(POLL).await;
         }
         self.wait_healthy().await.map(drop)
@@ -92,7 +92,7 @@ impl Platform for Hosts {
         match fault {
             Fault::Switchover => switch_over(&self.cluster, None).await,
             Fault::Crash => self.cluster.kill_server(primary).map(drop),
-            Fault::Freeze => self.cluster.freeze(primary, Part::Server).map(drop),
+            Fault::Freeze => self.cluster.freeze(primary, Component::Server).map(drop),
             Fault::RollingRestart => self.rolling_restart(primary).await,
             Fault::NodeLoss => {
                 // The network goes first, so that no client learns of the loss from a TCP reset.

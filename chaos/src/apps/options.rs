@@ -161,13 +161,13 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Program {
+    struct Cli {
         #[command(flatten)]
         options: Options,
     }
 
     fn parse(arguments: &str) -> Result<Options> {
-        let Program { options } = Program::try_parse_from(["apps"].into_iter().chain(arguments.split_whitespace()))?;
+        let Cli { options } = Cli::try_parse_from(["apps"].into_iter().chain(arguments.split_whitespace()))?;
         options.check().map(|()| options)
     }
 

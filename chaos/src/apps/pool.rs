@@ -39,7 +39,7 @@ pub(super) struct Pool {
 
 /// Starts pools and gives each its own range of row IDs.
 pub(super) struct Launcher<'a> {
-    programs: &'a Path,
+    clients_dir: &'a Path,
     scratch: &'a Scratch,
     account: &'a Targets,
     started: u64,
@@ -48,7 +48,7 @@ pub(super) struct Launcher<'a> {
 /// Waits until every worker of every pool commits steadily. The caller knows that a primary serves, so a pool that does not
 /// is stuck. That is a failure and not a timeout.
 pub(super) async fn wait_steady(pools: &mut [Pool], deadline: Duration) -> Result<()> {
-    let (since_ms, began) = (now_ms(), Instant::now());
+    let (since_ms, started) = (now_ms(), Instant::now());
     loop {
         pools.iter_mut().try_for_each(Pool::read)?;
         let stuck: Vec<String> =
@@ -56,14 +56,14 @@ pub(super) async fn wait_steady(pools: &mut [Pool], deadline: Duration) -> Resul
         if stuck.is_empty() {
             return Ok(());
         }
-        ensure!(began.elapsed() < deadline, "pools are still stuck after {deadline:?}:\n  {}", stuck.join("\n  "));
+        ensure!(started.elapsed() < deadline, "pools are still stuck after {deadline:?}:\n  {}", stuck.join("\n  "));
         tokio::time::sleep(POLL).await;
     }
 }
 
 impl<'a> Launcher<'a> {
-    pub(super) fn new(programs: &'a Path, scratch: &'a Scratch, account: &'a Targets) -> Self {
-        Self { programs, scratch, account, started: 0 }
+    pub(super) fn new(clients_dir: &'a Path, scratch: &'a Scratch, account: &'a Targets) -> Self {
+        Self { clients_dir, scratch, account, started: 0 }
     }
 
     /// Starts each client on each endpoint.
@@ -79,10 +79,10 @@ impl<'a> Launcher<'a> {
 
     fn start_one(&mut self, name: PoolName, endpoint: SocketAddr, timeouts: bool) -> Result<Pool> {
         self.started += 1;
-        let Self { programs, scratch, account, started } = *self;
+        let Self { clients_dir, scratch, account, started } = *self;
         let pgbouncer = (name.client == Client::Pgbouncer).then(|| proxies::pgbouncer(endpoint, account, scratch)).transpose()?;
         let address = pgbouncer.as_ref().map_or(endpoint, |proxy| proxy.address);
-        let mut command = client::command(name.client, programs);
+        let mut command = client::command(name.client, clients_dir);
         command.envs([
             ("DB_ENGINE", account.engine.to_string()),
             ("DB_HOST", address.ip().to_string()),

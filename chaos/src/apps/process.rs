@@ -28,10 +28,10 @@ impl Process {
         command
     }
 
-    /// The process carries the mark of `scratch`, so it also ends when the run is interrupted.
+    /// The process carries the environment marker of `scratch`, so it also ends when the run is interrupted.
     pub(super) fn start(name: &str, mut command: Command, scratch: &Scratch) -> Result<Self> {
         let [stdout, stderr] = ["out", "log"].map(|extension| scratch.dir().join(name).with_extension(extension));
-        command.envs([scratch.mark()]).stdin(Stdio::null()).stdout(File::create(&stdout)?).stderr(File::create(&stderr)?);
+        command.envs([scratch.marker()]).stdin(Stdio::null()).stdout(File::create(&stdout)?).stderr(File::create(&stderr)?);
         let child = command.spawn().with_context(|| format!("start {name}"))?;
         Ok(Self { name: name.to_owned(), child, stdout, stderr })
     }

@@ -57,11 +57,12 @@ impl Report {
 
     /// Times out if a pool recovered late. See [`super::Platform::SERVICE_DELAY`].
     pub(super) fn recovery_verdict(&self, service_delay: Duration) -> Verdict {
-        self.violations(|one| one.late_recovery(service_delay)).map_or(Verdict::Passed, Verdict::TimedOut)
+        self.violations(|result| result.late_recovery(service_delay)).map_or(Verdict::Passed, Verdict::TimedOut)
     }
 
     fn violations(&self, check: impl Fn(&PoolRound) -> Option<String>) -> Option<String> {
-        let describe = |one: &PoolRound| Some(format!("{}, round {}: {} {}", one.fault, one.round, one.pool, check(one)?));
+        let describe =
+            |result: &PoolRound| Some(format!("{}, round {}: {} {}", result.fault, result.round, result.pool, check(result)?));
         let lines: Vec<String> = self.0.iter().filter_map(describe).collect();
         (!lines.is_empty()).then(|| lines.join("\n  "))
     }
@@ -100,8 +101,8 @@ impl PoolRound {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut groups: BTreeMap<(Fault, PoolName), Vec<&Measurement>> = BTreeMap::new();
-        for one in &self.0 {
-            groups.entry((one.fault, one.pool)).or_default().push(&one.measured);
+        for result in &self.0 {
+            groups.entry((result.fault, result.pool)).or_default().push(&result.measured);
         }
         let header = ["fault", "pool", "commits", "errors", "longest\nstall ms", "recovery\nms", "lost", "failed but\ncommitted"];
         let mut table = Table::new();

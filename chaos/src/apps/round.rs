@@ -26,7 +26,7 @@ pub(super) struct Round {
 
 impl Round {
     /// Returns the round even if it failed, because its writes must still be checked.
-    pub(super) async fn play(fault: Fault, number: u32, platform: &impl Platform, pools: &mut [Pool]) -> (Self, Result<()>) {
+    pub(super) async fn run(fault: Fault, number: u32, platform: &impl Platform, pools: &mut [Pool]) -> (Self, Result<()>) {
         let mut timeline = Timeline { fault_ms: now_ms(), promoted_ms: None, end_ms: 0 };
         let mut result = inject_and_recover(fault, platform, pools, &mut timeline).await;
         timeline.end_ms = now_ms();

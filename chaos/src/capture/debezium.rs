@@ -1,4 +1,4 @@
-//! Debezium's engine in place of the server's own tool: `chaos/debezium/ReadChanges.java`.
+//! The Debezium engine as CDC consumer: `chaos/debezium/ReadChanges.java`.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -9,9 +9,9 @@ use regent_core::EngineKind;
 use crate::cluster::Cluster;
 use crate::workload::TABLE;
 
-/// Without the router's address. Its position, and what it knows of tables, outlive it in files.
+/// The command line without the router's address. Offsets and schema history are in files, and survive a restart.
 pub(super) fn command(cluster: &Cluster, home: &Path) -> Command {
-    let file = |name: &str| cluster.base().join(name).display().to_string();
+    let file = |name: &str| cluster.base_dir().join(name).display().to_string();
     let mut command = Command::new("java");
     command.args(["-Xmx512m", "-cp", &home.join("target/dependency/*").display().to_string()]);
     command.args([home.join("ReadChanges.java"), home.join(cluster.engine().as_str()).with_extension("properties")]);
@@ -20,12 +20,12 @@ pub(super) fn command(cluster: &Cluster, home: &Path) -> Command {
     command
 }
 
-pub(super) fn address(router: SocketAddr) -> Vec<String> {
+pub(super) fn address_args(router: SocketAddr) -> Vec<String> {
     vec![format!("database.hostname={}", router.ip()), format!("database.port={}", router.port())]
 }
 
-/// What the reader's account must have beyond being there. The slot is Debezium's own affair.
-pub(super) fn rights(engine: EngineKind) -> Vec<String> {
+/// The additional grants and the publication that Debezium needs. It creates its own slot.
+pub(super) fn grants(engine: EngineKind) -> Vec<String> {
     match engine {
         EngineKind::Postgres => {
             vec![format!("GRANT SELECT ON {TABLE} TO reader"), format!("CREATE PUBLICATION reader FOR TABLE {TABLE}")]

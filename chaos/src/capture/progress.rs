@@ -1,4 +1,4 @@
-//! How far a reader of changes has come: what its tool is told, and what it prints.
+//! Tracks a CDC consumer's position: parses the tool's output, and builds the arguments to resume.
 
 use std::net::SocketAddr;
 
@@ -8,40 +8,37 @@ use regent_core::position::GtidSet;
 use super::debezium;
 use crate::workload::TABLE;
 
-/// How far it has come; a slot remembers it itself.
+/// The consumer's position. On PostgreSQL, the replication slot stores it instead.
 pub(super) struct Progress {
     engine: EngineKind,
-    /// It remembers everything itself.
-    by_debezium: bool,
-    /// MySQL: all transactions that were read to their end.
+    /// Debezium stores its own position.
+    use_debezium: bool,
+    /// MySQL: all completely read transactions.
     gtids: GtidSet,
-    /// MariaDB: the last one.
-    last: String,
-    /// The one that is being read.
-    begun: Option<String>,
-    is_ours: bool,
+    /// MariaDB: the last completely read transaction.
+    last_gtid: String,
+    current_gtid: Option<String>,
+    in_test_table: bool,
 }
 
-// === impl Progress ===
-
 impl Progress {
-    pub(super) fn new(engine: EngineKind, last: String, by_debezium: bool) -> Self {
-        Self { engine, by_debezium, gtids: GtidSet::default(), last, begun: None, is_ours: false }
+    pub(super) fn new(engine: EngineKind, last_gtid: String, use_debezium: bool) -> Self {
+        Self { engine, use_debezium, gtids: GtidSet::default(), last_gtid, current_gtid: None, in_test_table: false }
     }
 
     pub(super) fn arguments(&mut self, router: SocketAddr) -> Vec<String> {
-        if self.by_debezium {
-            return debezium::address(router);
+        if self.use_debezium {
+            return debezium::address_args(router);
         }
-        // What was cut off comes again.
-        self.begun = None;
-        let mut all = vec![format!("--host={}", router.ip()), format!("--port={}", router.port())];
-        let mut add = |words: &str| all.extend(words.split_whitespace().map(str::to_owned));
+        // An interrupted transaction is read again.
+        self.current_gtid = None;
+        let mut args = vec![format!("--host={}", router.ip()), format!("--port={}", router.port())];
+        let mut add = |flags: &str| args.extend(flags.split_whitespace().map(str::to_owned));
         match self.engine {
             EngineKind::Postgres => {
                 add("--username=reader --dbname=app --no-password --slot=reader --start --file=- --no-loop --status-interval=1");
                 add("--fsync-interval=1 --option=include-xids=0 --option=skip-empty-xacts=1");
-                return all;
+                return args;
             }
             EngineKind::Mysql => {
                 add("--read-from-remote-source=BINLOG-DUMP-GTIDS --get-server-public-key --connection-server-id=4000000001");
@@ -49,33 +46,33 @@ impl Progress {
             }
             EngineKind::Mariadb => {
                 add("--read-from-remote-server --stop-never-slave-server-id=4000000001");
-                add(&format!("--start-position={}", self.last));
+                add(&format!("--start-position={}", self.last_gtid));
             }
         }
         add("--user=reader --password=reader --stop-never --verbose --base64-output=DECODE-ROWS");
-        all.insert(0, "--no-defaults".to_owned());
-        // No file: the server finds the one.
-        all.push(String::new());
-        all
+        args.insert(0, "--no-defaults".to_owned());
+        // With an empty binlog name, the server finds the file itself.
+        args.push(String::new());
+        args
     }
 
-    /// The row that a line tells of.
-    pub(super) fn line(&mut self, line: &str) -> Option<u64> {
-        if self.by_debezium {
+    /// Returns the ID of the inserted row, if this line of output has one.
+    pub(super) fn parse_line(&mut self, line: &str) -> Option<u64> {
+        if self.use_debezium {
             return line.parse().ok();
         }
         let number = |text: &str| text.chars().take_while(char::is_ascii_digit).collect::<String>().parse().ok();
         if self.engine == EngineKind::Postgres {
             return number(line.strip_prefix(&format!("table public.{TABLE}: INSERT: id[bigint]:"))?);
         }
-        if let Some(gtid) = gtid(line) {
-            if let Some(whole) = self.begun.replace(gtid.to_owned()) {
-                self.finish(whole);
+        if let Some(gtid) = parse_gtid(line) {
+            if let Some(completed) = self.current_gtid.replace(gtid.to_owned()) {
+                self.finish(completed);
             }
-        } else if let Some(row) = line.strip_prefix("###   @1=").filter(|_| std::mem::take(&mut self.is_ours)) {
+        } else if let Some(row) = line.strip_prefix("###   @1=").filter(|_| std::mem::take(&mut self.in_test_table)) {
             return number(row);
         } else if line.starts_with("### INSERT INTO") {
-            self.is_ours = line.ends_with(&format!("`{TABLE}`"));
+            self.in_test_table = line.ends_with(&format!("`{TABLE}`"));
         }
         None
     }
@@ -83,13 +80,13 @@ impl Progress {
     fn finish(&mut self, gtid: String) {
         match gtid.rsplit_once(':').and_then(|(source, number)| Some((source, number.parse().ok()?))) {
             Some((source, number)) => self.gtids.insert(source, number, number),
-            None => self.last = gtid,
+            None => self.last_gtid = gtid,
         }
     }
 }
 
-/// The transaction that begins with this line.
-fn gtid(line: &str) -> Option<&str> {
+/// The GTID of the transaction that this line starts.
+fn parse_gtid(line: &str) -> Option<&str> {
     if let Some((_, rest)) = line.split_once("GTID_NEXT= '") {
         return rest.split('\'').next().filter(|gtid| gtid.contains(':'));
     }
@@ -102,10 +99,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_tools_print_is_understood_and_a_cut_transaction_is_read_again() {
+    fn tool_output_is_parsed_and_interrupted_transaction_is_reread() {
         let read = |engine, text: &str| {
             let mut progress = Progress::new(engine, "0-1-4".to_owned(), false);
-            let rows: Vec<u64> = text.lines().filter_map(|line| progress.line(line)).collect();
+            let rows: Vec<u64> = text.lines().filter_map(|line| progress.parse_line(line)).collect();
             (rows, progress.arguments(([127, 0, 0, 1], 1).into()))
         };
         let row = |id: u64| format!("### INSERT INTO `app`.`{TABLE}`\n### SET\n###   @1={id}\n###   @2=0\n");

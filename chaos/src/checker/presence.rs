@@ -1,24 +1,25 @@
-//! Every acknowledged id is there, every id that is there was acknowledged or is of unknown outcome, none is there twice.
+//! Checks a member's rows. Every acknowledged ID must exist exactly once. Other IDs may exist, once, only if their outcome is
+//! unknown.
 
 use crate::record::{Outcome, Outcomes};
 
-/// How many ids are kept as examples of each kind.
-const EXAMPLES: usize = 10;
+/// How many offending IDs are kept as examples.
+const MAX_EXAMPLES: usize = 10;
 
-/// What one member lacks or has too much.
+/// The missing and unexpected rows of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Presence {
-    /// Acknowledged and not there.
+    /// Acknowledged but missing.
     pub lost: u64,
-    /// There, although the client was told for certain that it is not, or nobody ever wrote it.
+    /// Present, although the write definitely failed or was never attempted.
     pub phantom: u64,
-    /// There more than once.
+    /// Present more than once.
     pub duplicate: u64,
-    /// Ids that are there.
+    /// Total number of rows.
     pub present: u64,
-    /// Of all ids that are there, in their order: two members that hold the same have the same.
+    /// Hash of all IDs in order. Members with the same rows have the same fingerprint.
     pub fingerprint: u64,
-    /// Some of the ids that are wrong, with the word for it.
+    /// The first offending IDs, each with the kind of violation.
     pub examples: Vec<(u64, &'static str)>,
 }
 
@@ -26,57 +27,55 @@ pub struct Presence {
 #[derive(Debug)]
 pub struct MemberCheck<'a> {
     outcomes: &'a Outcomes,
-    checked: u64,
+    checked_up_to: u64,
     until: u64,
-    found: Presence,
+    result: Presence,
 }
-
-// === impl MemberCheck ===
 
 impl<'a> MemberCheck<'a> {
     /// A check of the ids in `(after, until]`.
     #[must_use]
     pub fn new(outcomes: &'a Outcomes, after: u64, until: u64) -> Self {
-        Self { outcomes, checked: after, until, found: Presence::default() }
+        Self { outcomes, checked_up_to: after, until, result: Presence::default() }
     }
 
-    /// The next id that the member holds; ascending.
-    pub fn holds(&mut self, id: u64) {
-        self.found.present += 1;
-        // FNV-1a over whole numbers: cheap, and no hash that an attacker would care for.
-        self.found.fingerprint = (self.found.fingerprint ^ id).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(17);
-        if id == self.checked && self.found.present > 1 {
-            self.found.duplicate += 1;
-            self.example(id, "duplicate");
+    /// Adds the member's next ID, in ascending order.
+    pub fn add_row(&mut self, id: u64) {
+        self.result.present += 1;
+        // FNV-1a over whole numbers. It is cheap, and need not be cryptographic.
+        self.result.fingerprint = (self.result.fingerprint ^ id).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(17);
+        if id == self.checked_up_to && self.result.present > 1 {
+            self.result.duplicate += 1;
+            self.add_example(id, "duplicate");
             return;
         }
-        self.absent_up_to(id.saturating_sub(1));
+        self.count_lost_up_to(id.saturating_sub(1));
         if matches!(self.outcomes.get(id), Some(Outcome::Failed) | None) {
-            self.found.phantom += 1;
-            self.example(id, "phantom");
+            self.result.phantom += 1;
+            self.add_example(id, "phantom");
         }
-        self.checked = self.checked.max(id);
+        self.checked_up_to = self.checked_up_to.max(id);
     }
 
-    /// The member holds no more ids.
+    /// Counts the remaining acknowledged IDs as lost, and returns the result.
     #[must_use]
     pub fn finish(mut self) -> Presence {
-        self.absent_up_to(self.until);
-        self.found
+        self.count_lost_up_to(self.until);
+        self.result
     }
 
-    fn absent_up_to(&mut self, last: u64) {
+    fn count_lost_up_to(&mut self, last: u64) {
         let outcomes = self.outcomes;
-        for id in outcomes.acked_between(self.checked, last.min(self.until)) {
-            self.found.lost += 1;
-            self.example(id, "lost");
+        for id in outcomes.acked_between(self.checked_up_to, last.min(self.until)) {
+            self.result.lost += 1;
+            self.add_example(id, "lost");
         }
-        self.checked = self.checked.max(last);
+        self.checked_up_to = self.checked_up_to.max(last);
     }
 
-    fn example(&mut self, id: u64, what: &'static str) {
-        if self.found.examples.len() < EXAMPLES {
-            self.found.examples.push((id, what));
+    fn add_example(&mut self, id: u64, kind: &'static str) {
+        if self.result.examples.len() < MAX_EXAMPLES {
+            self.result.examples.push((id, kind));
         }
     }
 }
@@ -97,34 +96,34 @@ mod tests {
         let outcomes = outcomes();
         let mut check = MemberCheck::new(&outcomes, 0, 4);
         for id in ids {
-            check.holds(*id);
+            check.add_row(*id);
         }
         check.finish()
     }
 
     #[test]
-    fn an_unknown_write_may_be_there_or_not() {
+    fn write_of_unknown_outcome_may_be_present_or_absent() {
         for ids in [&[1, 4][..], &[1, 2, 4]] {
-            let found = check(ids);
-            assert_eq!((found.lost, found.phantom, found.duplicate), (0, 0, 0), "{found:?}");
+            let result = check(ids);
+            assert_eq!((result.lost, result.phantom, result.duplicate), (0, 0, 0), "{result:?}");
         }
     }
 
     #[test]
-    fn an_acknowledged_write_that_is_missing_is_lost_wherever_it_was() {
+    fn missing_acknowledged_write_is_lost_at_any_position() {
         assert_eq!(check(&[2, 4]).examples, vec![(1, "lost")]);
         assert_eq!(check(&[1, 2]).examples, vec![(4, "lost")]);
         assert_eq!(check(&[]).lost, 2);
     }
 
     #[test]
-    fn a_refused_write_that_is_there_is_a_phantom() {
+    fn present_row_of_a_failed_write_is_a_phantom() {
         assert_eq!(check(&[1, 3, 4]).phantom, 1);
         assert_eq!(check(&[1, 4, 9]).phantom, 1, "nobody ever wrote 9");
     }
 
     #[test]
-    fn an_id_that_is_there_twice_is_a_duplicate() {
+    fn repeated_id_is_a_duplicate() {
         assert_eq!(check(&[1, 4, 4]).duplicate, 1);
         assert_eq!(check(&[1, 1, 4]).duplicate, 1);
     }
@@ -136,10 +135,10 @@ mod tests {
     }
 
     #[test]
-    fn a_later_check_does_not_look_at_what_was_checked_before() {
+    fn incremental_check_skips_already_checked_ids() {
         let outcomes = outcomes();
         let mut check = MemberCheck::new(&outcomes, 1, 4);
-        check.holds(4);
+        check.add_row(4);
         assert_eq!(check.finish().lost, 0);
     }
 }

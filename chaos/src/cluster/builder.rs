@@ -1,4 +1,4 @@
-//! How a cluster is to be, and its start.
+//! Configures and starts a test cluster.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -11,17 +11,17 @@ use regent_core::settings::Durability;
 use regent_core::state::Tags;
 use regent_core::{EngineKind, MemberId, Settings};
 
+use super::binaries::{Binaries, ServerBinary};
 use super::cleanup::Teardown;
-use super::keeper::{Keeper, Recipe};
-use super::layout::{Isolation, Layout, MEMBERS_APART_MAX, MEMBERS_MAX, Member, Ports};
-use super::scratch::{MARK, draw_mark};
-use super::slot::{Ledger, Slot, runtime_dir};
-use super::source::{Program, Source};
+use super::layout::{Isolation, Layout, MEMBERS_MAX, Member, NETNS_MEMBERS_MAX, Ports};
+use super::restarter::{ProcessSpec, Restarter};
+use super::scratch::{MARKER_VAR, random_marker};
+use super::slot::{Resources, Slot, runtime_dir};
 use super::{Cluster, command, disk, files, network};
 
-/// Runs in the supervisor's own mount namespace, which ends with it: puts the cluster's directory at the same path inside the
-/// root file system, with `/proc` and `/dev/shm` and, where asked for, a small volume for the data, and leaves the cached root file system itself as it was.
-pub(super) const MOUNTS: &str = r#"set -e
+/// Runs in the supervisor's private mount namespace. It mounts the cluster's directory at the same path inside the root file
+/// system, plus `/proc`, `/dev/shm` and optionally a small data volume. The cached root file system stays unchanged.
+pub(super) const MOUNT_SCRIPT: &str = r#"set -e
 root=$1 base=$2 volume=$3 mib=$4; shift 4
 if [ -n "$volume" ]; then
   mount -t tmpfs -o "size=${mib}m,mode=700" regent "$volume"
@@ -36,10 +36,10 @@ mount -t tmpfs -o mode=1777 regent "$root/dev/shm"
 mount -t proc proc "$root/proc"
 exec "$@""#;
 
-/// The user of agents that run apart from their supervisors.
-const AGENT: u32 = 990;
+/// The user of unprivileged agents.
+const AGENT_UID: u32 = 990;
 
-/// Lease and what follows from it.
+/// The lease duration and the timings derived from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Profile {
     /// Lease 3 s.
@@ -53,7 +53,6 @@ pub enum Profile {
     Classic,
 }
 
-/// How a cluster is to be.
 #[derive(Clone, Debug)]
 pub struct Builder {
     engine: EngineKind,
@@ -61,12 +60,12 @@ pub struct Builder {
     witness: bool,
     settings: Settings,
     isolation: Isolation,
-    source: Option<Source>,
+    binaries: Option<Binaries>,
     regent: Option<PathBuf>,
-    runtime: PathBuf,
+    runtime_dir: PathBuf,
     backoff: Duration,
     keep: bool,
-    log: String,
+    log_filter: String,
     json_logs: bool,
     tags: BTreeMap<MemberId, Tags>,
     server_settings: BTreeMap<String, String>,
@@ -74,15 +73,12 @@ pub struct Builder {
     idle: bool,
     volumes: BTreeMap<MemberId, u32>,
     disks: bool,
-    apart: bool,
-    /// Of a cluster beside another one: the highest id there, and its secrets.
-    other: Option<(u64, PathBuf)>,
+    unprivileged: bool,
+    /// For a second cluster: the offset of its member IDs, and the first cluster's secrets directory.
+    sibling: Option<(u64, PathBuf)>,
 }
 
-// === impl Profile ===
-
 impl Profile {
-    /// Its settings.
     #[must_use]
     pub fn settings(self) -> Settings {
         match self {
@@ -108,8 +104,6 @@ impl std::str::FromStr for Profile {
     }
 }
 
-// === impl Builder ===
-
 impl Builder {
     pub(crate) fn new(engine: EngineKind) -> Self {
         Self {
@@ -118,12 +112,12 @@ impl Builder {
             witness: false,
             settings: Profile::Default.settings(),
             isolation: Isolation::default(),
-            source: None,
+            binaries: None,
             regent: None,
-            runtime: runtime_dir(),
+            runtime_dir: runtime_dir(),
             backoff: Duration::from_millis(100),
             keep: false,
-            log: "info".into(),
+            log_filter: "info".into(),
             json_logs: false,
             tags: BTreeMap::new(),
             server_settings: BTreeMap::new(),
@@ -131,27 +125,27 @@ impl Builder {
             idle: false,
             volumes: BTreeMap::new(),
             disks: false,
-            apart: false,
-            other: None,
+            unprivileged: false,
+            sibling: None,
         }
     }
 
-    /// A second cluster with the passwords of `other`, whose members have ids of their own.
+    /// Makes this a second cluster with the passwords of `other` and distinct member IDs.
     #[must_use]
-    pub fn beside(mut self, other: &Cluster) -> Self {
-        self.other = Some((100, other.layout.base.join("secrets")));
+    pub fn sibling_of(mut self, other: &Cluster) -> Self {
+        self.sibling = Some((100, other.layout.base_dir.join("secrets")));
         self
     }
 
-    /// Agents run as a user of their own, who has no rights beside it, as the units that are shipped have it. Needs root.
+    /// Runs agents as a separate unprivileged user, like the shipped systemd units. Needs root.
     #[must_use]
-    pub fn apart(mut self, apart: bool) -> Self {
-        self.apart = apart;
+    pub fn unprivileged(mut self, unprivileged: bool) -> Self {
+        self.unprivileged = unprivileged;
         self
     }
 
-    /// All members but the last found the cluster, the last one joins it; a member whose directory is lost joins anew. Agents
-    /// issue their own certificates.
+    /// All members but the last bootstrap the cluster, and the last joins it. A member that loses its directory joins again.
+    /// Agents issue their own certificates.
     #[must_use]
     pub fn joining(mut self, joining: bool) -> Self {
         self.joining = joining;
@@ -165,15 +159,14 @@ impl Builder {
         self
     }
 
-    /// A volume of this size for one member's data, in memory: it can be filled, and is gone when the supervisor ends. Needs a
-    /// root file system.
+    /// Puts one member's data on a tmpfs that tests can fill. It is lost when the supervisor exits. Needs a root file system.
     #[must_use]
     pub fn small_volume(mut self, member: MemberId, mib: u32) -> Self {
         self.volumes.insert(member, mib);
         self
     }
 
-    /// A disk of its own for each member, so that it can lose power: [`Cluster::cut_power`]. Needs a root file system.
+    /// Gives each member its own disk, for [`Cluster::cut_power`]. Needs a root file system.
     #[must_use]
     pub fn disks(mut self, disks: bool) -> Self {
         self.disks = disks;
@@ -194,14 +187,13 @@ impl Builder {
         self
     }
 
-    /// Lease and what follows from it. Sets all settings: call it before the others.
+    /// Sets the lease and its derived timings. It overwrites all settings, so call it first.
     #[must_use]
     pub fn profile(mut self, profile: Profile) -> Self {
         self.settings = profile.settings();
         self
     }
 
-    /// What a commit waits for.
     #[must_use]
     pub fn durability(mut self, durability: Durability) -> Self {
         self.settings.durability = durability;
@@ -215,35 +207,35 @@ impl Builder {
         self
     }
 
-    /// How the members are kept apart; [`Isolation::Loopback`] by default.
+    /// The members' network isolation; [`Isolation::Loopback`] by default.
     #[must_use]
     pub fn isolation(mut self, isolation: Isolation) -> Self {
         self.isolation = isolation;
         self
     }
 
-    /// Where the servers' programs come from; what fits the machine by default.
+    /// The location of the server binaries; detected by default.
     #[must_use]
-    pub fn source(mut self, source: Source) -> Self {
-        self.source = Some(source);
+    pub fn binaries(mut self, binaries: Binaries) -> Self {
+        self.binaries = Some(binaries);
         self
     }
 
-    /// The agent's program; `REGENT_BIN`, or `regent` beside this program, by default.
+    /// The `regent` binary. The default is `REGENT_BIN`, or `regent` next to the current executable.
     #[must_use]
-    pub fn regent(mut self, program: impl Into<PathBuf>) -> Self {
-        self.regent = Some(program.into());
+    pub fn regent(mut self, binary: impl Into<PathBuf>) -> Self {
+        self.regent = Some(binary.into());
         self
     }
 
-    /// Directory of the cluster's directory; a short path, because unix sockets are below it.
+    /// Parent of the cluster's directory. The path must be short, because it contains Unix sockets.
     #[must_use]
     pub fn runtime_dir(mut self, dir: impl Into<PathBuf>) -> Self {
-        self.runtime = dir.into();
+        self.runtime_dir = dir.into();
         self
     }
 
-    /// Pause before an ended process is started again; 100 ms by default.
+    /// Delay before an exited process is restarted; 100 ms by default.
     #[must_use]
     pub fn backoff(mut self, pause: Duration) -> Self {
         self.backoff = pause;
@@ -260,7 +252,7 @@ impl Builder {
     /// `RUST_LOG` of agents and supervisors; `info` by default.
     #[must_use]
     pub fn log(mut self, filter: impl Into<String>) -> Self {
-        self.log = filter.into();
+        self.log_filter = filter.into();
         self
     }
 
@@ -271,14 +263,13 @@ impl Builder {
         self
     }
 
-    /// Tags of one member.
     #[must_use]
     pub fn tags(mut self, member: MemberId, tags: Tags) -> Self {
         self.tags.insert(member, tags);
         self
     }
 
-    /// A setting of all servers.
+    /// Sets a database parameter on all servers.
     #[must_use]
     pub fn server_setting(mut self, name: &str, value: impl std::fmt::Display) -> Self {
         self.server_settings.insert(name.to_owned(), value.to_string());
@@ -288,57 +279,57 @@ impl Builder {
     /// Starts all processes; does not wait until the cluster is healthy.
     ///
     /// # Errors
-    /// What is missing on this machine. What was started until then is ended again.
+    /// If this machine lacks a prerequisite. Anything already started is stopped.
     pub async fn start(self) -> Result<Cluster> {
         tokio::task::spawn_blocking(move || self.start_blocking()).await.context("wait for the start")?
     }
 
     fn start_blocking(self) -> Result<Cluster> {
         self.settings.check().context("check the settings")?;
-        let regent = self.regent.clone().map_or_else(regent_program, Ok)?;
-        let source = match self.source.clone() {
-            Some(source) => source,
-            None => Source::for_this_machine(self.engine)?,
+        let regent = self.regent.clone().map_or_else(regent_binary, Ok)?;
+        let binaries = match self.binaries.clone() {
+            Some(binaries) => binaries,
+            None => Binaries::for_this_machine(self.engine)?,
         };
-        let program = source.program(self.engine)?;
-        if program.root.is_none() && (self.disks || !self.volumes.is_empty()) {
+        let binary = binaries.find_server(self.engine)?;
+        if binary.root.is_none() && (self.disks || !self.volumes.is_empty()) {
             bail!("volumes and disks need root and a root file system");
         }
-        let slot = Slot::take(&runtime_dir(), &self.runtime)?;
+        let slot = Slot::acquire(&runtime_dir(), &self.runtime_dir)?;
         let layout = self.layout(&slot)?;
-        let mark = draw_mark();
-        let cut = self.isolation == Isolation::Namespaces;
-        let ledger = Ledger {
-            mark: format!("{MARK}={mark}"),
-            base: layout.base.clone(),
-            namespaces: layout.members.iter().filter(|_| cut).map(|member| layout.namespace(member)).collect(),
-            links: if cut { network::links(&layout) } else { Vec::new() },
+        let marker = random_marker();
+        let use_netns = self.isolation == Isolation::Namespaces;
+        let resources = Resources {
+            marker: format!("{MARKER_VAR}={marker}"),
+            base: layout.base_dir.clone(),
+            namespaces: layout.members.iter().filter(|_| use_netns).map(|member| layout.namespace(member)).collect(),
+            links: if use_netns { network::links(&layout) } else { Vec::new() },
         };
-        let teardown = Teardown::prepare(slot, ledger, self.keep)?;
-        files::make_directories(&layout, &program, self.disks)?;
-        let regent = files::copy_program(&layout, &regent)?;
-        let application = files::write_secrets(&layout, self.other.as_ref().map(|(_, secrets)| &**secrets))?;
-        files::write_settings(&layout, &self.settings, &self.server_settings, &program, self.joining)?;
-        make_certificates(&regent, &layout)?;
-        if self.apart {
-            files::give_to_agents(&layout, AGENT)?;
+        let teardown = Teardown::prepare(slot, resources, self.keep)?;
+        files::create_directories(&layout, &binary, self.disks)?;
+        let regent = files::copy_binary(&layout, &regent)?;
+        let application = files::write_secrets(&layout, self.sibling.as_ref().map(|(_, secrets)| &**secrets))?;
+        files::write_configs(&layout, &self.settings, &self.server_settings, &binary, self.joining)?;
+        create_certificates(&regent, &layout)?;
+        if self.unprivileged {
+            files::chown_agent_files(&layout, AGENT_UID)?;
         }
-        if cut {
+        if use_netns {
             network::build(&layout)?;
         }
         if self.disks {
             disk::sync(&layout)?;
         }
-        let mut keepers = Vec::new();
+        let mut restarters = Vec::new();
         for member in &layout.members {
             let volume = self.volumes.get(&member.id).copied();
-            for (kind, command) in commands(&layout, member, &regent, &program, volume, self.disks, self.apart) {
+            for (kind, command) in commands(&layout, member, &regent, &binary, volume, self.disks, self.unprivileged) {
                 let name = format!("{}-{kind}", member.name);
-                let recipe = Recipe {
+                let spec = ProcessSpec {
                     command,
                     env: vec![
-                        (MARK.to_owned(), mark.clone()),
-                        ("RUST_LOG".to_owned(), self.log.clone()),
+                        (MARKER_VAR.to_owned(), marker.clone()),
+                        ("RUST_LOG".to_owned(), self.log_filter.clone()),
                         ("REGENT_LOG_FORMAT".to_owned(), if self.json_logs { "json" } else { "text" }.to_owned()),
                         ("NO_COLOR".to_owned(), "1".to_owned()),
                         ("RUST_BACKTRACE".to_owned(), "1".to_owned()),
@@ -347,54 +338,54 @@ impl Builder {
                     backoff: self.backoff,
                     idle: self.idle,
                 };
-                keepers.push(Keeper::start(name, recipe)?);
+                restarters.push(Restarter::start(name, spec)?);
             }
         }
-        teardown.give(keepers);
-        Ok(Cluster { layout, settings: self.settings, source, application, teardown, regent })
+        teardown.set_restarters(restarters);
+        Ok(Cluster { layout, settings: self.settings, binaries, application, teardown, regent })
     }
 
     fn layout(&self, slot: &Slot) -> Result<Layout> {
         let count = self.databases + usize::from(self.witness);
-        let most = if self.isolation == Isolation::Namespaces { MEMBERS_APART_MAX } else { MEMBERS_MAX };
-        if self.databases == 0 || count > most {
-            bail!("a cluster has 1 to {MEMBERS_MAX} members, witness included; {MEMBERS_APART_MAX} in network namespaces");
+        let max = if self.isolation == Isolation::Namespaces { NETNS_MEMBERS_MAX } else { MEMBERS_MAX };
+        if self.databases == 0 || count > max {
+            bail!("a cluster has 1 to {MEMBERS_MAX} members, witness included; {NETNS_MEMBERS_MAX} in network namespaces");
         }
         let members = (0..count)
             .map(|index| {
                 let index = u16::try_from(index).context("count the members")?;
-                let id = MemberId(u64::from(index) + 1 + self.other.as_ref().map_or(0, |(highest, _)| *highest));
+                let id = MemberId(u64::from(index) + 1 + self.sibling.as_ref().map_or(0, |(offset, _)| *offset));
                 Ok(Member {
                     id,
                     name: format!("m{}", id.0),
                     witness: usize::from(index) >= self.databases,
                     host: Layout::host(self.isolation, slot.number, id),
-                    ports: Ports::of(slot.first_port, index),
+                    ports: Ports::for_member(slot.first_port, index),
                     tags: self.tags.get(&id).cloned().unwrap_or_default(),
                 })
             })
             .collect::<Result<_>>()?;
         let (engine, isolation) = (self.engine, self.isolation);
-        let layout = Layout { engine, isolation, slot: slot.number, base: slot.base.clone(), members };
+        let layout = Layout { engine, isolation, slot: slot.number, base_dir: slot.base_dir.clone(), members };
         let longest = layout.run_dir(&layout.members[0]).join(".s.PGSQL.21005.lock");
         if longest.as_os_str().len() > 100 {
-            bail!("{} is too long for unix sockets: choose a shorter --base", self.runtime.display());
+            bail!("{} is too long for unix sockets: choose a shorter --base", self.runtime_dir.display());
         }
         Ok(layout)
     }
 }
 
-/// The agent's program: `REGENT_BIN`, or beside this one (tests live one directory deeper).
-pub(crate) fn regent_program() -> Result<PathBuf> {
+/// Returns `REGENT_BIN`, or `regent` next to the current executable. Test executables are one directory deeper.
+pub(crate) fn regent_binary() -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("REGENT_BIN") {
         return PathBuf::from(path).canonicalize().context("find the program that REGENT_BIN names");
     }
-    let me = std::env::current_exe().context("find this program")?;
-    let beside = me.ancestors().skip(1).take(2).map(|dir| dir.join("regent")).find(|path| path.is_file());
-    beside.context("no `regent` beside this program: build it (`cargo build -p regent`) or set REGENT_BIN")
+    let exe = std::env::current_exe().context("find this program")?;
+    let found = exe.ancestors().skip(1).take(2).map(|dir| dir.join("regent")).find(|path| path.is_file());
+    found.context("no `regent` beside this program: build it (`cargo build -p regent`) or set REGENT_BIN")
 }
 
-fn make_certificates(regent: &Path, layout: &Layout) -> Result<()> {
+fn create_certificates(regent: &Path, layout: &Layout) -> Result<()> {
     let mut args: Vec<OsString> = vec!["certs".into(), "--dir".into(), layout.tls_dir().into()];
     args.extend(["--cluster".into(), "demo".into()]);
     for member in &layout.members {
@@ -408,39 +399,39 @@ fn commands(
     layout: &Layout,
     member: &Member,
     regent: &Path,
-    program: &Program,
+    binary: &ServerBinary,
     volume_mib: Option<u32>,
     disks: bool,
-    apart: bool,
+    unprivileged: bool,
 ) -> Vec<(&'static str, Vec<OsString>)> {
-    let enter = match layout.isolation {
+    let netns = match layout.isolation {
         Isolation::Loopback | Isolation::Loopback6 => Vec::new(),
         Isolation::Namespaces => {
             vec!["nsenter".into(), format!("--net=/run/netns/{}", layout.namespace(member)).into()]
         }
     };
-    // However this process ends, what it started ends too.
-    // A session of its own gives each its share of the processors, as a container or a unit has it.
-    let die_with_us: Vec<OsString> = ["setsid", "setpriv", "--pdeathsig", "KILL"].map(OsString::from).to_vec();
-    let disk = if disks { disk::enter(layout, member) } else { Vec::new() };
-    let (user, mut dies) = (AGENT.to_string(), die_with_us.clone());
-    if apart {
-        dies.extend(["--reuid", &user, "--regid", &user, "--clear-groups", "--no-new-privs"].map(OsString::from));
+    // Children die with this process, however it exits. A separate session gives each its own CPU share, as in a container or
+    // systemd unit.
+    let wrapper: Vec<OsString> = ["setsid", "setpriv", "--pdeathsig", "KILL"].map(OsString::from).to_vec();
+    let disk = if disks { disk::command_prefix(layout, member) } else { Vec::new() };
+    let (user, mut agent_wrapper) = (AGENT_UID.to_string(), wrapper.clone());
+    if unprivileged {
+        agent_wrapper.extend(["--reuid", &user, "--regid", &user, "--clear-groups", "--no-new-privs"].map(OsString::from));
     }
     let agent = [
-        enter.clone(),
+        netns.clone(),
         disk.clone(),
-        dies,
-        vec![regent.into(), "agent".into(), "--config".into(), layout.settings_file(member).into()],
+        agent_wrapper,
+        vec![regent.into(), "agent".into(), "--config".into(), layout.config_file(member).into()],
     ];
     let agent = ("agent", agent.concat());
     if member.witness {
         return vec![agent];
     }
     let mut mounts: Vec<OsString> = Vec::new();
-    if let Some(root) = &program.root {
-        mounts.extend(["unshare", "--mount", "--ipc", "--propagation", "private", "sh", "-c", MOUNTS].map(OsString::from));
-        mounts.extend(["mounts".into(), root.into(), layout.base.clone().into()]);
+    if let Some(root) = &binary.root {
+        mounts.extend(["unshare", "--mount", "--ipc", "--propagation", "private", "sh", "-c", MOUNT_SCRIPT].map(OsString::from));
+        mounts.extend(["mounts".into(), root.into(), layout.base_dir.clone().into()]);
         let volume = volume_mib.map(|_| layout.volume(member));
         mounts.extend([volume.unwrap_or_default().into(), volume_mib.unwrap_or_default().to_string().into()]);
     }
@@ -448,14 +439,13 @@ fn commands(
     supervise.extend(["--socket".into(), layout.socket(member).into()]);
     supervise.extend(["--data-dir".into(), layout.data_dir(member).into()]);
     supervise.extend(["--run-dir".into(), layout.run_dir(member).into()]);
-    if apart {
+    if unprivileged {
         supervise.extend(["--agent".into(), user.into()]);
     }
-    for (option, value) in
-        [("--user", program.user.clone().map(OsString::from)), ("--root", program.root.clone().map(Into::into))]
+    for (option, value) in [("--user", binary.user.clone().map(OsString::from)), ("--root", binary.root.clone().map(Into::into))]
     {
         supervise.extend(value.into_iter().flat_map(|value| [option.into(), value]));
     }
-    supervise.extend(["--".into(), program.server.clone().into()]);
-    vec![("supervisor", [enter, disk, mounts, die_with_us, supervise].concat()), agent]
+    supervise.extend(["--".into(), binary.server.clone().into()]);
+    vec![("supervisor", [netns, disk, mounts, wrapper, supervise].concat()), agent]
 }

@@ -1,4 +1,4 @@
-//! PostgreSQL: where a server's next recovery begins.
+//! PostgreSQL checkpoints, which determine where the next recovery starts.
 
 use std::time::{Duration, Instant};
 
@@ -11,22 +11,17 @@ use tokio::time::sleep;
 use super::Cluster;
 use crate::ensure_in_time;
 
-/// For a replica to replay its primary's checkpoint.
-const REPLAYED: Duration = Duration::from_secs(20);
-
-// === impl Cluster ===
+/// Time for a replica to replay the primary's checkpoint.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Cluster {
-    /// Has all servers begin their next recovery at a checkpoint that `primary` makes now.
-    ///
-    /// # Errors
-    /// If a server does not answer, or a replica does not replay that checkpoint.
+    /// Runs a checkpoint on `primary`, and waits until every replica would start its next recovery there.
     pub async fn checkpoint(&self, primary: MemberId) -> Result<()> {
-        let wanted = checkpoint(&mut self.superuser(primary).await?).await?;
+        let redo_lsn = checkpoint(&mut self.connect_admin(primary).await?).await?;
         for replica in self.databases().filter(|member| member.id != primary) {
-            let mut session = self.superuser(replica.id).await?;
-            let deadline = Instant::now() + REPLAYED;
-            while checkpoint(&mut session).await? < wanted {
+            let mut session = self.connect_admin(replica.id).await?;
+            let deadline = Instant::now() + REPLAY_TIMEOUT;
+            while checkpoint(&mut session).await? < redo_lsn {
                 ensure_in_time!(Instant::now() < deadline, "{} did not replay the checkpoint of {primary}", replica.id);
                 sleep(Duration::from_millis(10)).await;
             }
@@ -34,8 +29,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// By the socket: nobody else may log in with that account.
-    async fn superuser(&self, id: MemberId) -> Result<PgConnection> {
+    /// Connects over the Unix socket, to which this account is restricted.
+    async fn connect_admin(&self, id: MemberId) -> Result<PgConnection> {
         let member = self.member(id)?;
         let password = std::fs::read_to_string(self.layout.secret("admin")).context("read the password")?;
         let options = PgConnectOptions::new_without_pgpass().socket(self.layout.run_dir(member)).port(member.ports.database);
@@ -44,7 +39,7 @@ impl Cluster {
     }
 }
 
-/// Checkpoints; returns where the next recovery begins, bytes of WAL.
+/// Runs a checkpoint, and returns its redo LSN in bytes of WAL.
 async fn checkpoint(session: &mut PgConnection) -> Result<i64> {
     raw_sql("CHECKPOINT").execute(&mut *session).await.context("checkpoint")?;
     let redo = "SELECT (redo_lsn - '0/0')::bigint FROM pg_control_checkpoint()";

@@ -1,7 +1,7 @@
-//! The end of a cluster: everything that it started, made or mounted is gone afterwards.
+//! Teardown: removes every process, file and mount of a cluster.
 //!
-//! Runs once, from whoever comes first: drop, a signal, a panic where panics abort. What a SIGKILLed run left is removed by
-//! the next run with the same [`remove`], from the ledger in the slot.
+//! It runs once, on drop, on a signal or on an aborting panic. After a SIGKILL, the next run calls [`remove`] with the resources
+//! recorded in the slot.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,66 +12,63 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context, Result, bail};
 use rustix::process::Signal;
 
-use super::keeper::Keeper;
 use super::processes::{self, Process};
-use super::slot::{Ledger, Slot};
+use super::restarter::Restarter;
+use super::slot::{Resources, Slot};
 use super::{disk, network};
 
-/// For killed processes to be gone: only ends a hang. One that waits for a slow disk dies late.
-const KILL_DEADLINE: Duration = Duration::from_secs(120);
+/// Only guards against a hang. A killed process that waits for a slow disk exits late.
+const KILL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What is to be ended and removed.
 pub(crate) struct Teardown {
-    ledger: Ledger,
-    /// Emptied when it was removed.
+    resources: Resources,
+    /// `None` after the teardown.
     slot: Mutex<Option<Slot>>,
-    keepers: OnceLock<Vec<Keeper>>,
+    restarters: OnceLock<Vec<Restarter>>,
     keep: AtomicBool,
 }
 
-// === impl Teardown ===
-
 impl Teardown {
-    /// Writes the ledger, before anything is made, and makes sure that signals clean up too.
-    pub(crate) fn prepare(mut slot: Slot, ledger: Ledger, keep: bool) -> Result<Arc<Self>> {
-        slot.write(Some(&ledger))?;
+    /// Records the resources before any is created, and installs the cleanup on signals.
+    pub(crate) fn prepare(mut slot: Slot, resources: Resources, keep: bool) -> Result<Arc<Self>> {
+        slot.write(Some(&resources))?;
         let teardown =
-            Arc::new(Self { ledger, slot: Mutex::new(Some(slot)), keepers: OnceLock::new(), keep: AtomicBool::new(keep) });
-        watch_for_the_end();
-        running().push(Arc::downgrade(&teardown));
+            Arc::new(Self { resources, slot: Mutex::new(Some(slot)), restarters: OnceLock::new(), keep: AtomicBool::new(keep) });
+        install_exit_hooks();
+        registry().push(Arc::downgrade(&teardown));
         Ok(teardown)
     }
 
-    /// Hands over the processes; once.
-    pub(crate) fn give(&self, keepers: Vec<Keeper>) {
-        let _given_once = self.keepers.set(keepers);
+    /// Only the first call has an effect.
+    pub(crate) fn set_restarters(&self, restarters: Vec<Restarter>) {
+        let _already_set = self.restarters.set(restarters);
     }
 
-    pub(crate) fn keepers(&self) -> &[Keeper] {
-        self.keepers.get().map_or(&[], Vec::as_slice)
+    pub(crate) fn restarters(&self) -> &[Restarter] {
+        self.restarters.get().map_or(&[], Vec::as_slice)
     }
 
     pub(crate) fn keep_files(&self) {
         self.keep.store(true, Ordering::Relaxed);
     }
 
-    /// Ends and removes; the second call does nothing.
+    /// Kills the processes and removes the resources. A second call does nothing.
     pub(crate) fn run(&self) -> Result<()> {
-        // Held to the end: a second caller returns only when everything is gone.
+        // The lock is held throughout, so a second caller returns only after the cleanup.
         let mut slot = self.slot.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(mut owned) = slot.take() else { return Ok(()) };
-        for keeper in self.keepers() {
-            keeper.finish();
+        for restarter in self.restarters() {
+            restarter.shut_down();
         }
-        save_logs(&self.ledger.base);
-        let kept = self.keep.load(Ordering::Relaxed).then(|| kept_dir(&self.ledger.base));
+        save_logs(&self.resources.base);
+        let kept = self.keep.load(Ordering::Relaxed).then(|| kept_dir(&self.resources.base));
         if let Some(kept) = &kept {
-            kill_all(&self.ledger)?;
-            disk::unmount_below(&self.ledger.base)?;
-            fs::rename(&self.ledger.base, kept).with_context(|| format!("keep the files as {}", kept.display()))?;
+            kill_all(&self.resources)?;
+            disk::unmount_below(&self.resources.base)?;
+            fs::rename(&self.resources.base, kept).with_context(|| format!("keep the files as {}", kept.display()))?;
             eprintln!("regent-chaos: files are in {}", kept.display());
         }
-        remove(&self.ledger)?;
+        remove(&self.resources)?;
         owned.write(None)
     }
 }
@@ -84,45 +81,45 @@ impl Drop for Teardown {
     }
 }
 
-/// Removes what a ledger names: processes, network, files. Safe to repeat.
-pub(crate) fn remove(ledger: &Ledger) -> Result<()> {
-    kill_all(ledger)?;
-    network::remove(ledger);
-    disk::unmount_below(&ledger.base)?;
-    if ledger.base.exists() {
-        fs::remove_dir_all(&ledger.base).with_context(|| format!("remove {}", ledger.base.display()))?;
+/// Removes the recorded processes, network and files. Idempotent.
+pub(crate) fn remove(resources: &Resources) -> Result<()> {
+    kill_all(resources)?;
+    network::remove(resources);
+    disk::unmount_below(&resources.base)?;
+    if resources.base.exists() {
+        fs::remove_dir_all(&resources.base).with_context(|| format!("remove {}", resources.base.display()))?;
     }
     Ok(())
 }
 
-/// Kills every process of the cluster, however far it has wandered from its parent.
-fn kill_all(ledger: &Ledger) -> Result<()> {
-    if ledger.mark.is_empty() || ledger.base.as_os_str().is_empty() {
+/// Kills every process of the cluster, including reparented ones.
+fn kill_all(resources: &Resources) -> Result<()> {
+    if resources.marker.is_empty() || resources.base.as_os_str().is_empty() {
         bail!("refuse to clean up by an empty ledger");
     }
-    let me = i32::try_from(std::process::id()).unwrap_or_default();
-    let deadline = Instant::now() + KILL_DEADLINE;
+    let own_pid = i32::try_from(std::process::id()).unwrap_or_default();
+    let deadline = Instant::now() + KILL_TIMEOUT;
     loop {
-        let left: Vec<Process> = processes::all()
+        let alive: Vec<Process> = processes::all()
             .into_iter()
-            .filter(|process| process.pid != me && !process.zombie)
-            .filter(|process| process.carries(&ledger.mark) || process.works_in(&ledger.base))
+            .filter(|process| process.pid != own_pid && !process.zombie)
+            .filter(|process| process.has_env(&resources.marker) || process.has_cwd_in(&resources.base))
             .collect();
-        if left.is_empty() {
+        if alive.is_empty() {
             return Ok(());
         }
-        for process in &left {
+        for process in &alive {
             process.signal(Signal::KILL)?;
         }
         if Instant::now() > deadline {
-            bail!("{} processes of {} survive SIGKILL: {left:?}", left.len(), ledger.base.display());
+            bail!("{} processes of {} survive SIGKILL: {alive:?}", alive.len(), resources.base.display());
         }
-        // Nothing tells when a process that is not ours is gone.
+        // Poll, because these processes are not our children and cannot be waited for.
         std::thread::sleep(Duration::from_millis(5));
     }
 }
 
-/// Copies the logs to `REGENT_LOG_DIR`, for a build server.
+/// Copies the logs to `REGENT_LOG_DIR`, for CI.
 fn save_logs(base: &Path) {
     let Some(target) = std::env::var_os("REGENT_LOG_DIR").map(PathBuf::from) else { return };
     let name = kept_dir(base);
@@ -130,26 +127,26 @@ fn save_logs(base: &Path) {
     let Ok(entries) = fs::read_dir(base.join("logs")) else { return };
     if fs::create_dir_all(&target).is_ok() {
         for entry in entries.flatten() {
-            let _a_log_less = fs::copy(entry.path(), target.join(entry.file_name()));
+            let _best_effort = fs::copy(entry.path(), target.join(entry.file_name()));
         }
     }
 }
 
-/// A name beside the base directory that no other run has.
+/// A unique path next to the base directory.
 fn kept_dir(base: &Path) -> PathBuf {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let slot = base.file_name().unwrap_or_default().to_string_lossy();
     base.with_file_name(format!("kept-{slot}-{}", now.as_millis()))
 }
 
-fn running() -> std::sync::MutexGuard<'static, Vec<Weak<Teardown>>> {
-    static RUNNING: Mutex<Vec<Weak<Teardown>>> = Mutex::new(Vec::new());
-    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
+fn registry() -> std::sync::MutexGuard<'static, Vec<Weak<Teardown>>> {
+    static REGISTRY: Mutex<Vec<Weak<Teardown>>> = Mutex::new(Vec::new());
+    REGISTRY.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Ends all clusters of this process.
-fn end_all() {
-    let all: Vec<Arc<Teardown>> = running().drain(..).filter_map(|weak| weak.upgrade()).collect();
+/// Tears down all clusters of this process.
+fn tear_down_all() {
+    let all: Vec<Arc<Teardown>> = registry().drain(..).filter_map(|weak| weak.upgrade()).collect();
     for teardown in all {
         if let Err(error) = teardown.run() {
             eprintln!("regent-chaos: {error:#}");
@@ -157,24 +154,24 @@ fn end_all() {
     }
 }
 
-/// Cleans up on SIGINT, SIGTERM and SIGHUP, and on a panic where panics abort and nothing is dropped.
-fn watch_for_the_end() {
+/// Cleans up on SIGINT, SIGTERM and SIGHUP, and on an aborting panic, which runs no destructors.
+fn install_exit_hooks() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         if cfg!(panic = "abort") {
-            let earlier = std::panic::take_hook();
+            let previous_hook = std::panic::take_hook();
             std::panic::set_hook(Box::new(move |panic| {
-                earlier(panic);
-                end_all();
+                previous_hook(panic);
+                tear_down_all();
             }));
         }
         let watcher = std::thread::Builder::new().name("signals".into()).spawn(|| {
-            if let Err(error) = wait_for_a_signal() {
+            if let Err(error) = wait_for_signal() {
                 tracing::warn!(%error, "signals will not clean up");
                 return;
             }
             eprintln!("\nregent-chaos: interrupted, cleaning up");
-            end_all();
+            tear_down_all();
             std::process::exit(130);
         });
         if let Err(error) = watcher {
@@ -183,7 +180,7 @@ fn watch_for_the_end() {
     });
 }
 
-fn wait_for_a_signal() -> Result<()> {
+fn wait_for_signal() -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("make a runtime")?;
     runtime.block_on(interrupted())
 }
@@ -193,7 +190,7 @@ pub(crate) async fn interrupted() -> Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut interrupt = signal(SignalKind::interrupt()).context("watch SIGINT")?;
     let mut terminate = signal(SignalKind::terminate()).context("watch SIGTERM")?;
-    // Under `nohup` the end of the terminal is not ours.
+    // Under `nohup`, closing the terminal must not stop the run.
     let mut hangup = if ignores_hangup() { None } else { Some(signal(SignalKind::hangup()).context("watch SIGHUP")?) };
     let hung_up = async {
         match &mut hangup {

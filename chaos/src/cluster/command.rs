@@ -1,4 +1,4 @@
-//! Runs small system tools (`ip`, `nft`, `regent certs`) to their end.
+//! Runs small system tools (`ip`, `nft`, `regent certs`) to completion.
 
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
@@ -7,48 +7,47 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-/// For a program that was just written to be runnable: only ends a hang.
-const WRITTEN: Duration = Duration::from_secs(10);
+/// Time for a newly written binary to become executable. Only guards against a hang.
+const FILE_BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a tool; its error output becomes the error.
 pub(crate) fn run<S: AsRef<OsStr>>(program: impl AsRef<OsStr>, args: impl IntoIterator<Item = S>) -> Result<()> {
     let mut command = Command::new(program);
     command.args(args).stdin(Stdio::null());
-    let shown = shown(&command);
-    let output = output(&mut command).with_context(|| format!("run `{shown}`"))?;
+    let line = command_line(&command);
+    let output = output_with_retry(&mut command).with_context(|| format!("run `{line}`"))?;
     if !output.status.success() {
-        bail!("`{shown}` failed ({}): {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
+        bail!("`{line}` failed ({}): {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
     }
     Ok(())
 }
 
-/// Runs a tool that says what it does on standard error, which the user sees; returns its standard output.
-pub(crate) fn run_shown(mut command: Command) -> Result<String> {
-    let shown = shown(&command);
-    let output = command.stdin(Stdio::null()).stderr(Stdio::inherit()).output().with_context(|| format!("run `{shown}`"))?;
+/// Runs a tool with its standard error visible to the user, and returns its standard output.
+pub(crate) fn run_verbose(mut command: Command) -> Result<String> {
+    let line = command_line(&command);
+    let output = command.stdin(Stdio::null()).stderr(Stdio::inherit()).output().with_context(|| format!("run `{line}`"))?;
     if !output.status.success() {
-        bail!("`{shown}` failed ({})", output.status);
+        bail!("`{line}` failed ({})", output.status);
     }
-    String::from_utf8(output.stdout).with_context(|| format!("read what `{shown}` printed"))
+    String::from_utf8(output.stdout).with_context(|| format!("read what `{line}` printed"))
 }
 
-/// "Text file busy": a child that another thread has just forked holds the descriptor by which the program was written, until it
-/// runs its own program.
-fn output(command: &mut Command) -> io::Result<Output> {
-    let until = Instant::now() + WRITTEN;
+/// Retries on "Text file busy". A child forked by another thread holds the binary's write descriptor until it calls exec.
+fn output_with_retry(command: &mut Command) -> io::Result<Output> {
+    let deadline = Instant::now() + FILE_BUSY_TIMEOUT;
     loop {
         match command.output() {
-            Err(error) if error.kind() == ErrorKind::ExecutableFileBusy && Instant::now() < until => {
+            Err(error) if error.kind() == ErrorKind::ExecutableFileBusy && Instant::now() < deadline => {
                 std::thread::sleep(Duration::from_millis(5));
             }
-            ended => return ended,
+            result => return result,
         }
     }
 }
 
-fn shown(command: &Command) -> String {
-    let words = std::iter::once(command.get_program()).chain(command.get_args());
-    words.map(|word| word.to_string_lossy().into_owned()).collect::<Vec<_>>().join(" ")
+fn command_line(command: &Command) -> String {
+    let argv = std::iter::once(command.get_program()).chain(command.get_args());
+    argv.map(|arg| arg.to_string_lossy().into_owned()).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]
@@ -59,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_that_somebody_holds_open_is_run_when_it_is_closed() {
+    fn busy_binary_runs_once_its_writer_closes_it() {
         let dir = tempfile::tempdir().expect("directory");
         let path = dir.path().join("program");
         let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o755).open(&path).expect("create");

@@ -1,4 +1,4 @@
-//! Files of a cluster: directories, secrets, settings files, logs.
+//! Files of a cluster: directories, secrets, configuration and logs.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -11,33 +11,32 @@ use rand::distr::{Alphanumeric, SampleString as _};
 use regent_core::Settings;
 use serde_json::{Value, json};
 
+use super::binaries::ServerBinary;
 use super::layout::{Layout, Member};
-use super::source::Program;
 use super::{Account, disk};
 
-/// Most of a log's end that is read for a tail, bytes.
-const TAIL_BYTES: u64 = 64 * 1024;
+const MAX_TAIL_BYTES: u64 = 64 * 1024;
 
-/// Makes the directories of a cluster, with the data and run directories of the server's user.
-pub(crate) fn make_directories(layout: &Layout, program: &Program, disks: bool) -> Result<()> {
-    make(&layout.base, 0o755)?;
-    make(&layout.log_dir(), 0o755)?;
-    make(&layout.base.join("secrets"), 0o700)?;
-    let owner = match program.user.as_deref() {
+/// Creates the cluster's directories. The server's user owns the data and run directories.
+pub(crate) fn create_directories(layout: &Layout, binary: &ServerBinary, disks: bool) -> Result<()> {
+    create_dir(&layout.base_dir, 0o755)?;
+    create_dir(&layout.log_dir(), 0o755)?;
+    create_dir(&layout.base_dir.join("secrets"), 0o700)?;
+    let owner = match binary.user.as_deref() {
         Some("regent-db") => Some(999),
         Some(number) => Some(number.parse().context("read the server's user id")?),
         None => None,
     };
     for member in &layout.members {
-        make(&layout.member_dir(member), 0o755)?;
+        create_dir(&layout.member_dir(member), 0o755)?;
         if disks {
-            disk::make(layout, member)?;
+            disk::create(layout, member)?;
         }
-        make(&layout.raft_dir(member), 0o700)?;
+        create_dir(&layout.raft_dir(member), 0o700)?;
         let data = layout.data_dir(member);
         let db = data.parent().context("find the data directory's parent")?;
         for (dir, mode) in [(db, 0o700), (&layout.run_dir(member), 0o755)] {
-            make(dir, mode)?;
+            create_dir(dir, mode)?;
             if owner.is_some() {
                 chown(dir, owner, owner).with_context(|| format!("give {} to the server's user", dir.display()))?;
             }
@@ -46,19 +45,19 @@ pub(crate) fn make_directories(layout: &Layout, program: &Program, disks: bool) 
     Ok(())
 }
 
-/// Copies the agent's program, so that a build during the run changes nothing: every start runs the same program.
-pub(crate) fn copy_program(layout: &Layout, regent: &Path) -> Result<PathBuf> {
-    let dir = layout.base.join("bin");
-    make(&dir, 0o755)?;
+/// Copies the `regent` binary, so that a rebuild during the run does not affect restarts.
+pub(crate) fn copy_binary(layout: &Layout, regent: &Path) -> Result<PathBuf> {
+    let dir = layout.base_dir.join("bin");
+    create_dir(&dir, 0o755)?;
     let copy = dir.join("regent");
     fs::copy(regent, &copy).with_context(|| format!("copy {} to {}", regent.display(), copy.display()))?;
     Ok(copy)
 }
 
-/// Draws the passwords and the token, or takes those of another cluster; returns the application's account.
-pub(crate) fn write_secrets(layout: &Layout, other: Option<&Path>) -> Result<Account> {
-    let drawn = |name: &str| -> Result<String> {
-        let secret = match other {
+/// Generates the passwords and the token, or copies those of another cluster. Returns the application's account.
+pub(crate) fn write_secrets(layout: &Layout, copy_from: Option<&Path>) -> Result<Account> {
+    let write_secret = |name: &str| -> Result<String> {
+        let secret = match copy_from {
             Some(secrets) => fs::read_to_string(secrets.join(name)).context("read the other cluster's secrets")?,
             None => Alphanumeric.sample_string(&mut rand::rng(), 24),
         };
@@ -68,54 +67,54 @@ pub(crate) fn write_secrets(layout: &Layout, other: Option<&Path>) -> Result<Acc
         Ok(secret)
     };
     for name in ["admin", "replication", "token"] {
-        drawn(name)?;
+        write_secret(name)?;
     }
-    Ok(Account { user: "app".into(), password: drawn("app")?, database: "app".into() })
+    Ok(Account { user: "app".into(), password: write_secret("app")?, database: "app".into() })
 }
 
-/// Gives agents that run as `user` what is theirs: their directories, secrets and certificates.
-pub(crate) fn give_to_agents(layout: &Layout, user: u32) -> Result<()> {
-    let mut all = vec![layout.base.join("secrets"), layout.tls_dir()];
-    for dir in all.clone() {
-        all.extend(fs::read_dir(&dir).with_context(|| format!("read {}", dir.display()))?.flatten().map(|entry| entry.path()));
+/// Makes `user` the owner of the agents' directories, secrets and certificates.
+pub(crate) fn chown_agent_files(layout: &Layout, user: u32) -> Result<()> {
+    let mut paths = vec![layout.base_dir.join("secrets"), layout.tls_dir()];
+    for dir in paths.clone() {
+        paths.extend(fs::read_dir(&dir).with_context(|| format!("read {}", dir.display()))?.flatten().map(|entry| entry.path()));
     }
-    all.extend(layout.members.iter().map(|member| layout.raft_dir(member)));
-    for path in all {
+    paths.extend(layout.members.iter().map(|member| layout.raft_dir(member)));
+    for path in paths {
         chown(&path, Some(user), Some(user)).with_context(|| format!("give {} to the agents (needs root)", path.display()))?;
     }
     Ok(())
 }
 
-/// Writes every member's settings file. JSON is YAML, and quotes every path.
-pub(crate) fn write_settings(
+/// Writes every member's configuration file as JSON, which is valid YAML and quotes every path.
+pub(crate) fn write_configs(
     layout: &Layout,
     settings: &Settings,
-    of_servers: &BTreeMap<String, String>,
-    program: &Program,
+    parameters: &BTreeMap<String, String>,
+    binary: &ServerBinary,
     joining: bool,
 ) -> Result<()> {
     let members: Vec<Value> = layout.members.iter().map(initial_member).collect();
     for (index, member) in layout.members.iter().enumerate() {
-        let mut text = settings_of(layout, member, &members, settings, program)?;
-        if !member.witness && !of_servers.is_empty() {
-            text["database"]["server_settings"] = json!(of_servers);
+        let mut config = member_config(layout, member, &members, settings, binary)?;
+        if !member.witness && !parameters.is_empty() {
+            config["database"]["server_settings"] = json!(parameters);
         }
         if joining {
-            let first = layout.members.len().saturating_sub(1);
-            text["join"] = layout.members.iter().map(Member::peer_address).collect();
-            text["tls"] = json!({ "ca": layout.tls_dir().join("ca.pem"), "ca_key": layout.tls_dir().join("ca.key") });
-            text["members"] = json!(members[..first]);
-            if index >= first {
-                text["members"] = json!([]);
-                text["member"] = initial_member(member);
+            let bootstrap_count = layout.members.len().saturating_sub(1);
+            config["join"] = layout.members.iter().map(Member::peer_address).collect();
+            config["tls"] = json!({ "ca": layout.tls_dir().join("ca.pem"), "ca_key": layout.tls_dir().join("ca.key") });
+            config["members"] = json!(members[..bootstrap_count]);
+            if index >= bootstrap_count {
+                config["members"] = json!([]);
+                config["member"] = initial_member(member);
                 for key in ["id", "tags", "witness"] {
-                    text["member"].as_object_mut().and_then(|fields| fields.remove(key));
+                    config["member"].as_object_mut().and_then(|fields| fields.remove(key));
                 }
             }
         }
-        let text = serde_json::to_string_pretty(&text)?;
-        let path = layout.settings_file(member);
-        fs::write(&path, text + "\n").with_context(|| format!("write {}", path.display()))?;
+        let config = serde_json::to_string_pretty(&config)?;
+        let path = layout.config_file(member);
+        fs::write(&path, config + "\n").with_context(|| format!("write {}", path.display()))?;
     }
     Ok(())
 }
@@ -133,9 +132,15 @@ fn initial_member(member: &Member) -> Value {
     entry
 }
 
-fn settings_of(layout: &Layout, member: &Member, members: &[Value], settings: &Settings, program: &Program) -> Result<Value> {
+fn member_config(
+    layout: &Layout,
+    member: &Member,
+    members: &[Value],
+    settings: &Settings,
+    binary: &ServerBinary,
+) -> Result<Value> {
     let tls = layout.tls_dir();
-    let mut text = json!({
+    let mut config = json!({
         "cluster": "demo",
         "engine": layout.engine,
         "member": { "id": member.id, "name": member.name },
@@ -151,40 +156,40 @@ fn settings_of(layout: &Layout, member: &Member, members: &[Value], settings: &S
             "key": tls.join(format!("{}.key", member.name)),
         },
         "token_file": layout.token_file(),
-        "settings": changed(settings)?,
+        "settings": non_default(settings)?,
         "tags": member.tags,
         "witness": member.witness,
     });
     if !member.witness {
-        text["database"] = json!({
+        config["database"] = json!({
             "data_dir": layout.data_dir(member), "run_dir": layout.run_dir(member),
             "port": member.ports.database, "admin_port": member.ports.admin,
             "admin_password_file": layout.secret("admin"), "replication_password_file": layout.secret("replication"),
             "cache_mb": 64,
             "application": { "user": "app", "password_file": layout.secret("app"), "database": "app" },
         });
-        text["supervisor"] = json!({ "socket": layout.socket(member), "command": [program.server] });
-        if let Some(user) = &program.user {
-            text["supervisor"]["user"] = json!(user);
+        config["supervisor"] = json!({ "socket": layout.socket(member), "command": [binary.server] });
+        if let Some(user) = &binary.user {
+            config["supervisor"]["user"] = json!(user);
         }
-        if let Some(root) = &program.root {
-            text["supervisor"]["root"] = json!(root);
+        if let Some(root) = &binary.root {
+            config["supervisor"]["root"] = json!(root);
         }
     }
-    Ok(text)
+    Ok(config)
 }
 
-/// What differs from the defaults: other versions of the agent may not know the rest.
-fn changed(settings: &Settings) -> Result<Value> {
+/// Omits default values, because other versions of the agent may not know those settings.
+fn non_default(settings: &Settings) -> Result<Value> {
     let as_value = |settings: &Settings| serde_json::to_value(settings).context("write the cluster's settings");
-    let (mut value, usual) = (as_value(settings)?, as_value(&super::Profile::Default.settings())?);
+    let (mut value, defaults) = (as_value(settings)?, as_value(&super::Profile::Default.settings())?);
     if let Some(fields) = value.as_object_mut() {
-        fields.retain(|name, field| usual.get(name) != Some(&*field));
+        fields.retain(|name, field| defaults.get(name) != Some(&*field));
     }
     Ok(value)
 }
 
-/// All log files, by name.
+/// All log files, sorted by name.
 pub(crate) fn logs(dir: &Path) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
     found.sort();
@@ -205,17 +210,17 @@ pub(crate) fn tails(dir: &Path, lines: usize) -> String {
 fn tail(path: &Path, lines: usize) -> std::io::Result<String> {
     let mut file = fs::File::open(path)?;
     let length = file.metadata()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))?;
+    file.seek(SeekFrom::Start(length.saturating_sub(MAX_TAIL_BYTES)))?;
     let mut bytes = Vec::new();
-    file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
+    file.take(MAX_TAIL_BYTES).read_to_end(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes);
     let all: Vec<&str> = text.lines().collect();
     Ok(all[all.len().saturating_sub(lines)..].join("\n"))
 }
 
-fn make(dir: &Path, mode: u32) -> Result<()> {
+fn create_dir(dir: &Path, mode: u32) -> Result<()> {
     fs::DirBuilder::new().mode(mode).create(dir).with_context(|| format!("make {}", dir.display()))?;
-    // The umask must not close what the server's user needs.
+    // The umask must not remove permissions that the server's user needs.
     fs::set_permissions(dir, fs::Permissions::from_mode(mode)).with_context(|| format!("open {}", dir.display()))
 }
 
@@ -224,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tail_is_the_end_of_a_log() {
+    fn tails_returns_the_last_lines_of_a_log() {
         let dir = tempfile::tempdir().expect("directory");
         fs::write(dir.path().join("m1-agent.log"), "one\ntwo\nthree\n").expect("log");
         assert_eq!(tails(dir.path(), 2), "---- m1-agent.log\ntwo\nthree\n");

@@ -1,4 +1,4 @@
-//! When a cluster is whole.
+//! The definition of a healthy cluster.
 
 use regent_core::message::{Role, ServerStatus};
 use regent_core::settings::Durability;
@@ -8,17 +8,17 @@ use regent_core::{EngineKind, MemberId};
 
 use super::Cluster;
 
-/// What keeps the cluster from being whole: a primary serves, every other database follows it, and all that belong to the
-/// sync set are in it. `None` when nothing is missing.
+/// Returns why the cluster is unhealthy. It is healthy when a primary serves, all other servers replicate from it, and the sync
+/// set is complete.
 #[must_use]
-pub fn missing_for_health(view: &ClusterView, cluster: &Cluster) -> Option<String> {
+pub fn health_problem(view: &ClusterView, cluster: &Cluster) -> Option<String> {
     let expected: Vec<(MemberId, bool)> = cluster.databases().map(|member| (member.id, member.tags.nosync)).collect();
-    missing(view, cluster.engine(), cluster.durability(), &expected)
+    view_problem(view, cluster.engine(), cluster.durability(), &expected)
 }
 
-/// The same for members that are not of a cluster on this machine: their ids, and whether they are kept out of the sync set.
+/// Like [`health_problem`], for a cluster that is not local. `databases` has each member's ID and `nosync` tag.
 #[must_use]
-pub(crate) fn missing(
+pub(crate) fn view_problem(
     view: &ClusterView,
     engine: EngineKind,
     durability: Durability,
@@ -32,7 +32,7 @@ pub(crate) fn missing(
         let Some(member) = view.members.iter().find(|member| member.id == *id) else {
             return Some(format!("{id} is no member"));
         };
-        if let Some(reason) = not_in_its_place(member, view, *id == primary) {
+        if let Some(reason) = member_problem(member, view, *id == primary) {
             return Some(format!("{id} {reason}"));
         }
     }
@@ -42,18 +42,18 @@ pub(crate) fn missing(
     if view.sync.mode != SyncMode::Sync {
         return Some(format!("commits do not wait for replicas: {:?}", view.sync.mode));
     }
-    let able = databases.iter().filter(|(id, nosync)| *id != primary && !nosync).count();
+    let eligible = databases.iter().filter(|(id, nosync)| *id != primary && !nosync).count();
     // MariaDB's servers wait for one acknowledgement, so its set has at most two members.
-    let wanted = if engine == EngineKind::Mariadb { able.min(2) } else { able };
+    let wanted = if engine == EngineKind::Mariadb { eligible.min(2) } else { eligible };
     (view.sync.members.len() < wanted).then(|| format!("the sync set has {} of {wanted} members", view.sync.members.len()))
 }
 
-fn not_in_its_place(member: &MemberView, view: &ClusterView, primary: bool) -> Option<String> {
-    let role = if primary { Role::Primary } else { Role::Replica };
+fn member_problem(member: &MemberView, view: &ClusterView, is_primary: bool) -> Option<String> {
+    let role = if is_primary { Role::Primary } else { Role::Replica };
     if member.server != ServerStatus::Running {
         return Some(format!("has no running server: {:?} {}", member.server, member.why_not));
     }
-    if member.role != role || member.writable != primary {
+    if member.role != role || member.writable != is_primary {
         return Some(format!("is {:?} (writable: {}) and should be {role:?}", member.role, member.writable));
     }
     if member.epoch != view.epoch {
@@ -62,7 +62,7 @@ fn not_in_its_place(member: &MemberView, view: &ClusterView, primary: bool) -> O
     if member.draining {
         return Some("is draining".into());
     }
-    (!primary && member.lag.is_none()).then(|| "does not say how far it is behind".into())
+    (!is_primary && member.lag.is_none()).then(|| "does not say how far it is behind".into())
 }
 
 #[cfg(test)]
@@ -110,23 +110,23 @@ mod tests {
     const DATABASES: [(MemberId, bool); 3] = [(MemberId(1), false), (MemberId(2), false), (MemberId(3), false)];
 
     #[test]
-    fn a_whole_cluster_lacks_nothing() {
-        assert_eq!(missing(&view(), EngineKind::Mysql, Durability::Sync, &DATABASES), None);
+    fn healthy_cluster_has_no_problem() {
+        assert_eq!(view_problem(&view(), EngineKind::Mysql, Durability::Sync, &DATABASES), None);
     }
 
     #[test]
     fn a_replica_of_an_older_epoch_is_not_healthy() {
         let mut view = view();
         view.members[2].epoch = Epoch(3);
-        let reason = missing(&view, EngineKind::Mysql, Durability::Sync, &DATABASES).expect("reason");
+        let reason = view_problem(&view, EngineKind::Mysql, Durability::Sync, &DATABASES).expect("reason");
         assert!(reason.starts_with("m3 is in e3"), "{reason}");
     }
 
     #[test]
-    fn a_member_outside_the_sync_set_counts_only_where_commits_wait() {
+    fn incomplete_sync_set_is_unhealthy_unless_async() {
         let mut view = view();
         view.sync.members.pop();
-        assert!(missing(&view, EngineKind::Mysql, Durability::Sync, &DATABASES).is_some());
-        assert_eq!(missing(&view, EngineKind::Mysql, Durability::Async, &DATABASES), None);
+        assert!(view_problem(&view, EngineKind::Mysql, Durability::Sync, &DATABASES).is_some());
+        assert_eq!(view_problem(&view, EngineKind::Mysql, Durability::Async, &DATABASES), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Who is where: directories, addresses and ports of a cluster. Computed, so that two runs never meet.
+//! Directories, addresses and ports of a cluster. They derive from its slot, so concurrent runs never collide.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -6,52 +6,47 @@ use std::path::PathBuf;
 use regent_core::state::Tags;
 use regent_core::{EngineKind, MemberId};
 
-/// First port of slot 0, where `REGENT_CHAOS_PORT` names no other.
+/// First port of slot 0, unless `REGENT_CHAOS_PORT` is set.
 pub(crate) const BASE_PORT: u16 = 21_000;
-/// Ports of one slot.
 pub(crate) const PORTS_PER_SLOT: u16 = 60;
-/// Ports of one member.
 const PORTS_PER_MEMBER: u16 = 10;
-/// Most members that a slot has ports for.
+/// A slot has ports for this many members.
 pub(crate) const MEMBERS_MAX: usize = 6;
-/// Most members where each has an address of its own, and ports may repeat.
-pub(crate) const MEMBERS_APART_MAX: usize = 30;
+/// With network namespaces each member has its own address, so ports may repeat.
+pub(crate) const NETNS_MEMBERS_MAX: usize = 30;
 
-/// How the members are kept apart.
+/// Network isolation between members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Isolation {
-    /// All on 127.0.0.1, on different ports. Needs no rights; networks cannot be cut.
+    /// All on 127.0.0.1, on different ports. Needs no privileges, but allows no partitions.
     #[default]
     Loopback,
     /// The same on ::1, as on machines that have IPv6 only.
     Loopback6,
-    /// One network namespace a member, joined by a bridge that this process is on too. Needs root.
+    /// One network namespace per member, on a bridge that this process also uses. Needs root.
     Namespaces,
 }
 
 /// One member of a running cluster.
 #[derive(Clone, Debug)]
 pub struct Member {
-    /// Its id.
     pub id: MemberId,
-    /// Its name: `m1`, `m2`, …
+    /// `m1`, `m2`, …
     pub name: String,
     /// Votes only.
     pub witness: bool,
-    /// Address that it listens on.
+    /// The listen address.
     pub host: IpAddr,
-    /// Its ports.
     pub ports: Ports,
-    /// What it may and may not become.
+    /// Restrictions on the member's roles.
     pub tags: Tags,
 }
 
 /// Ports of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ports {
-    /// Agents among themselves.
+    /// Traffic between agents.
     pub peer: u16,
-    /// API.
     pub api: u16,
     /// Router to the primary.
     pub read_write: u16,
@@ -63,17 +58,14 @@ pub struct Ports {
     pub admin: u16,
 }
 
-/// Directories and members.
 #[derive(Clone, Debug)]
 pub(crate) struct Layout {
     pub(crate) engine: EngineKind,
     pub(crate) isolation: Isolation,
     pub(crate) slot: u16,
-    pub(crate) base: PathBuf,
+    pub(crate) base_dir: PathBuf,
     pub(crate) members: Vec<Member>,
 }
-
-// === impl Member ===
 
 impl Member {
     /// `host:port` of its API.
@@ -107,18 +99,14 @@ impl Member {
     }
 }
 
-// === impl Ports ===
-
 impl Ports {
     /// The ports of the member with this index (from 0) in a slot that begins at `first`.
     #[must_use]
-    pub(crate) fn of(first: u16, index: u16) -> Self {
+    pub(crate) fn for_member(first: u16, index: u16) -> Self {
         let from = first + index * PORTS_PER_MEMBER % PORTS_PER_SLOT;
         Self { peer: from + 1, api: from + 2, read_write: from + 3, read_only: from + 4, database: from + 5, admin: from + 6 }
     }
 }
-
-// === impl Layout ===
 
 impl Layout {
     /// First port of a slot.
@@ -126,7 +114,6 @@ impl Layout {
         base_port + slot * PORTS_PER_SLOT
     }
 
-    /// Address of a member.
     pub(crate) fn host(isolation: Isolation, slot: u16, id: MemberId) -> IpAddr {
         match isolation {
             Isolation::Loopback => IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -146,7 +133,7 @@ impl Layout {
     }
 
     pub(crate) fn secret(&self, name: &str) -> PathBuf {
-        self.base.join("secrets").join(name)
+        self.base_dir.join("secrets").join(name)
     }
 
     pub(crate) fn token_file(&self) -> PathBuf {
@@ -154,18 +141,18 @@ impl Layout {
     }
 
     pub(crate) fn tls_dir(&self) -> PathBuf {
-        self.base.join("tls")
+        self.base_dir.join("tls")
     }
 
     pub(crate) fn log_dir(&self) -> PathBuf {
-        self.base.join("logs")
+        self.base_dir.join("logs")
     }
 
     pub(crate) fn member_dir(&self, member: &Member) -> PathBuf {
-        self.base.join(&member.name)
+        self.base_dir.join(&member.name)
     }
 
-    pub(crate) fn settings_file(&self, member: &Member) -> PathBuf {
+    pub(crate) fn config_file(&self, member: &Member) -> PathBuf {
         self.member_dir(member).join("regent.yaml")
     }
 
@@ -177,7 +164,7 @@ impl Layout {
         self.volume(member).join("data")
     }
 
-    /// Where the data directory and what is made beside it lie.
+    /// The parent of the data directory and its sibling directories.
     pub(crate) fn volume(&self, member: &Member) -> PathBuf {
         self.member_dir(member).join("db")
     }
@@ -202,15 +189,15 @@ mod tests {
 
     #[test]
     fn no_two_members_of_neighbouring_slots_share_a_port() {
-        let mut seen = std::collections::BTreeSet::new();
+        let mut used = std::collections::BTreeSet::new();
         for slot in 0..3 {
             for index in 0..u16::try_from(MEMBERS_MAX).expect("small") {
-                let p = Ports::of(Layout::first_port(BASE_PORT, slot), index);
+                let p = Ports::for_member(Layout::first_port(BASE_PORT, slot), index);
                 for port in [p.peer, p.api, p.read_write, p.read_only, p.database, p.admin] {
-                    assert!(seen.insert(port), "port {port} twice");
+                    assert!(used.insert(port), "port {port} twice");
                 }
             }
         }
-        assert!(seen.contains(&21_001));
+        assert!(used.contains(&21_001));
     }
 }

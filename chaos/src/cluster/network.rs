@@ -1,4 +1,4 @@
-//! Network namespaces, one a member, on one bridge; and cutting them.
+//! One network namespace per member on a shared bridge, and partitions between them.
 //!
 //! ```text
 //!   rg3m1 ── eth0 10.213.3.1 ─┐
@@ -6,7 +6,7 @@
 //!   rg3m3 ── eth0 10.213.3.3 ─┘
 //! ```
 //!
-//! A cut is a rule in the receiver's own namespace that drops silently, as a broken network does: no RST, no ICMP.
+//! A partition is a rule in the receiver's namespace that drops packets silently, like a broken network: no RST, no ICMP.
 
 use std::net::IpAddr;
 
@@ -14,18 +14,17 @@ use anyhow::{Context, Result};
 
 use super::command::run;
 use super::layout::{Layout, Member};
-use super::slot::Ledger;
+use super::slot::Resources;
 
 const TABLE: &str = "regent_chaos";
 
-/// One direction of traffic that a member no longer gets through.
+/// Drops one direction of a member's traffic.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Cut {
-    /// Where the rule is.
+pub(crate) struct DropRule {
+    /// The namespace in which the rule is installed.
     pub(crate) namespace: String,
-    /// The other side.
-    pub(crate) other: IpAddr,
-    /// From the other side to the member, or the other way.
+    pub(crate) peer: IpAddr,
+    /// Drops packets from the peer if true, and packets to it otherwise.
     pub(crate) inbound: bool,
     /// Only packets to or from this TCP port of either side.
     pub(crate) port: Option<u16>,
@@ -44,7 +43,7 @@ fn veth(slot: u16, member: &Member) -> String {
     format!("rg{slot}v{}", member.id.0)
 }
 
-/// Makes bridge and namespaces.
+/// Creates the bridge and the namespaces.
 pub(crate) fn build(layout: &Layout) -> Result<()> {
     let bridge = bridge(layout.slot);
     ip(&["link", "add", &bridge, "type", "bridge"]).context("make a bridge (needs root)")?;
@@ -73,41 +72,41 @@ pub(crate) fn build(layout: &Layout) -> Result<()> {
     Ok(())
 }
 
-/// Adds cuts, all of one namespace at the same instant.
-pub(crate) fn cut(cuts: &[Cut]) -> Result<()> {
-    let mut namespaces: Vec<&str> = cuts.iter().map(|cut| cut.namespace.as_str()).collect();
+/// Installs the rules, atomically within each namespace.
+pub(crate) fn add_rules(drops: &[DropRule]) -> Result<()> {
+    let mut namespaces: Vec<&str> = drops.iter().map(|rule| rule.namespace.as_str()).collect();
     namespaces.sort_unstable();
     namespaces.dedup();
     for namespace in namespaces {
-        let rules: Vec<String> = cuts.iter().filter(|cut| cut.namespace == namespace).map(rule).collect();
+        let rules: Vec<String> = drops.iter().filter(|rule| rule.namespace == namespace).map(nft_command).collect();
         nft(namespace, &rules.join("; "))?;
     }
     Ok(())
 }
 
-/// Removes all cuts of a member.
+/// Removes all drop rules of a member.
 pub(crate) fn heal(layout: &Layout, member: &Member) -> Result<()> {
     nft(&layout.namespace(member), &format!("flush table inet {TABLE}"))
 }
 
-/// Removes what a ledger names; what is gone already is no error.
-pub(crate) fn remove(ledger: &Ledger) {
-    // The links first: a namespace that is deleted takes its own with it, but some time later.
-    for link in &ledger.links {
+/// Removes the recorded links and namespaces. Missing ones are ignored.
+pub(crate) fn remove(resources: &Resources) {
+    // Links go first. Deleting a namespace removes its links too, but asynchronously.
+    for link in &resources.links {
         let _gone = ip(&["link", "del", link]);
     }
-    for namespace in &ledger.namespaces {
+    for namespace in &resources.namespaces {
         let _gone = ip(&["netns", "del", namespace]);
     }
 }
 
-fn rule(cut: &Cut) -> String {
-    let (chain, side) = if cut.inbound { ("inbound", "saddr") } else { ("outbound", "daddr") };
-    let rule = format!("add rule inet {TABLE} {chain} ip {side} {}", cut.other);
-    match cut.port {
-        // The port may be the member's own or the other side's: a connection has it on one end.
-        Some(port) => format!("{rule} tcp sport {port} drop; {rule} tcp dport {port} drop"),
-        None => format!("{rule} drop"),
+fn nft_command(rule: &DropRule) -> String {
+    let (chain, side) = if rule.inbound { ("inbound", "saddr") } else { ("outbound", "daddr") };
+    let prefix = format!("add rule inet {TABLE} {chain} ip {side} {}", rule.peer);
+    match rule.port {
+        // The port may be at either end of the connection.
+        Some(port) => format!("{prefix} tcp sport {port} drop; {prefix} tcp dport {port} drop"),
+        None => format!("{prefix} drop"),
     }
 }
 
@@ -115,7 +114,7 @@ fn ip(args: &[&str]) -> Result<()> {
     run("ip", args)
 }
 
-/// Runs nft in a namespace. Not by `ip netns exec`, which mounts a new /sys.
+/// Runs nft in a namespace. It avoids `ip netns exec`, which mounts a new /sys.
 fn nft(namespace: &str, rules: &str) -> Result<()> {
     run("nsenter", [&format!("--net=/run/netns/{namespace}"), "nft", rules])
 }
@@ -125,9 +124,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_of_one_port_drops_both_ends_of_its_connections() {
-        let other = "10.213.0.2".parse().expect("address");
-        let rule = rule(&Cut { namespace: "rg0m1".into(), other, inbound: true, port: Some(21_001) });
+    fn port_rule_matches_source_and_destination_port() {
+        let peer = "10.213.0.2".parse().expect("address");
+        let rule = nft_command(&DropRule { namespace: "rg0m1".into(), peer, inbound: true, port: Some(21_001) });
         assert!(rule.contains("inbound ip saddr 10.213.0.2 tcp sport 21001 drop"), "{rule}");
         assert!(rule.contains("inbound ip saddr 10.213.0.2 tcp dport 21001 drop"), "{rule}");
     }

@@ -1,4 +1,4 @@
-//! What the agents say about the cluster.
+//! Reads and waits for the cluster's status through the agents' API.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -15,25 +15,19 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::Cluster;
-use super::health::missing_for_health;
+use super::health::health_problem;
 use crate::ensure_in_time;
 use crate::http;
 use crate::verdict::{Timeout, is_timeout};
 
-/// Pause between two looks.
-const POLL: Duration = Duration::from_millis(15);
-/// Deadline of one look.
-const LOOK: Duration = Duration::from_millis(500);
-/// Largest answer that is read, bytes.
-const ANSWER_MAX: usize = 4 << 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+const MAX_REPLY_BYTES: usize = 4 << 20;
 
-/// One member of a view.
 #[must_use]
 pub fn member_of(view: &ClusterView, id: MemberId) -> Option<&MemberView> {
     view.members.iter().find(|member| member.id == id)
 }
-
-// === impl Cluster ===
 
 impl Cluster {
     /// The cluster as one member's agent sees it.
@@ -48,50 +42,47 @@ impl Cluster {
         serde_json::from_slice(&body).with_context(|| format!("read the view of {id}"))
     }
 
-    /// One GET on the API of a member, with the token: status and body.
+    /// Sends an authenticated GET to a member's API, and returns status and body.
     ///
     /// # Errors
     /// When that agent does not answer within 500 ms.
     pub async fn get(&self, id: MemberId, path: &str) -> Result<(u16, Bytes)> {
         let member = self.member(id)?;
         let tokens = std::fs::read_to_string(self.token_file()).context("read the API's token")?;
-        let ask = async {
+        let request = async {
             let stream = TcpStream::connect((member.host, member.ports.api)).await?;
             get_over(stream, &member.api_address(), path, tokens.lines().next()).await
         };
-        timeout(LOOK, ask)
+        timeout(REQUEST_TIMEOUT, request)
             .await
-            .with_context(|| format!("no answer within {LOOK:?}"))
-            .and_then(|answer| answer)
+            .with_context(|| format!("no answer within {REQUEST_TIMEOUT:?}"))
+            .and_then(|reply| reply)
             .with_context(|| format!("ask the agent of {id} at {}", member.api_address()))
     }
 
-    /// The newest view: highest epoch, of the leader if it answers, because only the leader hears all reports.
+    /// The view with the highest epoch. The Raft leader's is preferred, because only the leader receives all reports.
     ///
     /// # Errors
-    /// Every agent's error when none answers.
+    /// If no agent replies. The message lists each agent's error.
     pub async fn view(&self) -> Result<ClusterView> {
-        let answers = join_all(self.members().iter().map(|member| async { (member.id, self.view_of(member.id).await) }));
+        let replies = join_all(self.members().iter().map(|member| async { (member.id, self.view_of(member.id).await) }));
         let mut best: Option<((u64, u64, bool), ClusterView)> = None;
         let mut errors = Vec::new();
-        for (id, answer) in answers.await {
-            match answer {
+        for (id, reply) in replies.await {
+            match reply {
                 Ok(view) => {
                     let rank = (view.generation, view.epoch.0, view.leader == Some(id));
-                    if best.as_ref().is_none_or(|(earlier, _)| *earlier < rank) {
+                    if best.as_ref().is_none_or(|(best_rank, _)| *best_rank < rank) {
                         best = Some((rank, view));
                     }
                 }
                 Err(error) => errors.push(error),
             }
         }
-        best.map(|(_, view)| view).ok_or_else(|| no_answer(&errors))
+        best.map(|(_, view)| view).ok_or_else(|| no_reply_error(&errors))
     }
 
-    /// Waits until the newest view is as it should be. `what` completes "waited … for".
-    ///
-    /// # Errors
-    /// The last view, or why there was none.
+    /// Waits until `accept` returns true for the newest view. On a timeout, the error names `what` and shows the last view.
     pub async fn wait_until(
         &self,
         what: &str,
@@ -102,25 +93,16 @@ impl Cluster {
     }
 
     /// Waits until a primary serves and all members stream from it and are in the sync set.
-    ///
-    /// # Errors
-    /// What is still missing, and the last view.
     pub async fn wait_healthy(&self, deadline: Duration) -> Result<ClusterView> {
-        self.wait_for("health", deadline, |view| missing_for_health(view, self)).await
+        self.wait_for("health", deadline, |view| health_problem(view, self)).await
     }
 
     /// Waits until a new cluster is healthy. That takes longer than a failover, because each replica is cloned first.
-    ///
-    /// # Errors
-    /// The last view.
     pub async fn wait_bootstrapped(&self) -> Result<ClusterView> {
         self.wait_healthy(Duration::from_secs(180)).await
     }
 
     /// Waits until a primary serves in an epoch later than this one.
-    ///
-    /// # Errors
-    /// The last view.
     pub async fn wait_served_after(&self, epoch: regent_core::Epoch, deadline: Duration) -> Result<ClusterView> {
         self.wait_until(&format!("a primary after {epoch}"), deadline, |view| {
             view.epoch > epoch && view.phase == Some(regent_core::state::Phase::Serving)
@@ -128,10 +110,7 @@ impl Cluster {
         .await
     }
 
-    /// The serving primary.
-    ///
-    /// # Errors
-    /// When nobody serves at the moment.
+    /// The serving primary. Fails if there is none.
     pub async fn primary(&self) -> Result<MemberId> {
         let view = self.view().await?;
         let serving = view.phase == Some(regent_core::state::Phase::Serving);
@@ -142,36 +121,36 @@ impl Cluster {
         &self,
         what: &str,
         deadline: Duration,
-        mut missing: impl FnMut(&ClusterView) -> Option<String>,
+        mut problem: impl FnMut(&ClusterView) -> Option<String>,
     ) -> Result<ClusterView> {
         let until = Instant::now() + deadline;
         loop {
             let last = match self.view().await {
-                Ok(view) => match missing(&view) {
+                Ok(view) => match problem(&view) {
                     None => return Ok(view),
                     Some(reason) => format!("{reason}\n{}", describe(&view)),
                 },
                 Err(error) => format!("{error:#}"),
             };
             ensure_in_time!(Instant::now() < until, "waited {deadline:?} in vain for {what}: {last}");
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// The error when no agent answers. It is a timeout if any agent was only late: the others may be down on purpose.
-fn no_answer(errors: &[anyhow::Error]) -> anyhow::Error {
+fn no_reply_error(errors: &[anyhow::Error]) -> anyhow::Error {
     let messages: Vec<String> = errors.iter().map(|error| format!("{error:#}")).collect();
     let message = format!("no agent answers: {}", messages.join("; "));
     if errors.iter().any(is_timeout) { Timeout(message).into() } else { anyhow!(message) }
 }
 
-/// One GET on the API of an agent, without a deadline: status and body.
+/// Sends a GET to an agent's API without a timeout, and returns status and body.
 pub(crate) async fn get_at(address: SocketAddr, path: &str) -> Result<(u16, Bytes)> {
     get_over(TcpStream::connect(address).await?, &address.to_string(), path, None).await
 }
 
-/// The same over a connection that is open.
+/// Like [`get_at`], over an open connection.
 pub(crate) async fn get_over(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     host: &str,
@@ -182,8 +161,8 @@ pub(crate) async fn get_over(
     if let Some(token) = token {
         request = request.header("authorization", format!("Bearer {token}"));
     }
-    let answer = http::exchange(stream, request.body(Full::default())?, ANSWER_MAX).await?;
-    Ok((answer.status, answer.body))
+    let reply = http::exchange(stream, request.body(Full::default())?, MAX_REPLY_BYTES).await?;
+    Ok((reply.status, reply.body))
 }
 
 /// A view in a few lines, for error messages.

@@ -1,4 +1,4 @@
-//! A directory for servers that are in no cluster: it and all that work in it are gone when this process ends, however it ends.
+//! A temporary directory for servers outside any cluster. It and its processes are removed however the run ends.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,50 +8,42 @@ use anyhow::{Context, Result};
 use rand::distr::{Alphanumeric, SampleString as _};
 
 use super::cleanup::Teardown;
-use super::slot::{Ledger, Slot, runtime_dir};
+use super::slot::{Resources, Slot, runtime_dir};
 
-/// The variable that marks every process that is to end with us.
-pub(super) const MARK: &str = "REGENT_CHAOS_MARK";
+/// The environment variable that marks the processes to kill at teardown.
+pub(super) const MARKER_VAR: &str = "REGENT_CHAOS_MARK";
 
-/// An empty directory. Dropping it kills all processes that carry its mark and removes it; so does a signal, and after a SIGKILL
-/// the next run.
+/// An empty directory. Drop or a signal kills all processes with its marker and removes it. After a SIGKILL, the next run does.
 pub struct Scratch {
     dir: PathBuf,
-    mark: String,
+    marker: String,
     _teardown: Arc<Teardown>,
 }
 
-// === impl Scratch ===
-
 impl Scratch {
-    /// Makes it. Its path is short, and every user can reach it.
-    ///
-    /// # Errors
-    /// When it cannot be made.
+    /// The directory has a short path, and is accessible to every user.
     pub fn new() -> Result<Self> {
         let runtime = runtime_dir();
-        let slot = Slot::take(&runtime, &runtime)?;
-        let (dir, mark) = (slot.base.clone(), draw_mark());
-        let ledger = Ledger { mark: format!("{MARK}={mark}"), base: dir.clone(), ..Ledger::default() };
-        let teardown = Teardown::prepare(slot, ledger, false)?;
+        let slot = Slot::acquire(&runtime, &runtime)?;
+        let (dir, marker) = (slot.base_dir.clone(), random_marker());
+        let resources = Resources { marker: format!("{MARKER_VAR}={marker}"), base: dir.clone(), ..Resources::default() };
+        let teardown = Teardown::prepare(slot, resources, false)?;
         fs::create_dir_all(&dir).with_context(|| format!("make {}", dir.display()))?;
-        Ok(Self { dir, mark, _teardown: teardown })
+        Ok(Self { dir, marker, _teardown: teardown })
     }
 
-    /// The directory.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Name and value of the variable that every process which is started for it must have.
+    /// The environment variable to set on every process that belongs to this directory.
     #[must_use]
-    pub fn mark(&self) -> (String, String) {
-        (MARK.to_owned(), self.mark.clone())
+    pub fn marker(&self) -> (String, String) {
+        (MARKER_VAR.to_owned(), self.marker.clone())
     }
 }
 
-/// A value that no other run has.
-pub(super) fn draw_mark() -> String {
+pub(super) fn random_marker() -> String {
     Alphanumeric.sample_string(&mut rand::rng(), 16)
 }

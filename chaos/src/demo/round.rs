@@ -1,4 +1,4 @@
-//! One round: kill the primary, see who takes over, wait until everybody is back.
+//! One round: kill the primary, wait for its successor, then wait until all members are healthy.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -9,17 +9,17 @@ use rand::Rng;
 use regent_core::Epoch;
 use regent_core::view::ClusterView;
 
-use super::HEALTH;
+use super::HEALTH_TIMEOUT;
 use crate::checker::largest_gap;
 use crate::cluster::{Cluster, member_of};
 use crate::ensure_in_time;
 use crate::record::Record;
 use crate::report::EventReport;
 
-/// Acknowledgements of this long before the kill are looked at for the gap.
-const BEFORE: Duration = Duration::from_millis(500);
+/// The gap measurement includes acknowledgements from this long before the kill.
+const GAP_LOOKBACK: Duration = Duration::from_millis(500);
 /// How long a writer may take to find the new primary once it serves.
-const FIRST_ACK: Duration = Duration::from_secs(10);
+const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What happened in one round.
 pub(super) struct Round {
@@ -27,8 +27,6 @@ pub(super) struct Round {
     fault_ns: u64,
     stuck: bool,
 }
-
-// === impl Round ===
 
 impl Round {
     pub(super) fn new(record: &Record) -> Self {
@@ -54,45 +52,48 @@ impl Round {
         self.event
     }
 
-    /// Carries it out; what is known when it fails stays in the event.
-    pub(super) async fn play(&mut self, cluster: &Cluster, record: &Record, (number, of): (u32, u32)) -> Result<()> {
-        let before = cluster.wait_healthy(HEALTH).await?;
+    /// On failure, the event keeps the results collected so far.
+    pub(super) async fn run(&mut self, cluster: &Cluster, record: &Record, (number, total): (u32, u32)) -> Result<()> {
+        let before = cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         let victim = before.primary.context("find the primary")?;
         self.event.member = victim.to_string();
-        print!("round {number}/{of}: kill -9 {victim}");
+        print!("round {number}/{total}: kill -9 {victim}");
         // The line is completed when the round is over.
-        let _cosmetic = std::io::stdout().flush();
+        let _best_effort = std::io::stdout().flush();
         self.fault_ns = record.now_ns();
         let killed = cluster.kill_server(victim)?;
-        let served = cluster.wait_served_after(before.epoch, cluster.patience()).await?;
+        let served = cluster.wait_served_after(before.epoch, cluster.failover_timeout()).await?;
         self.event.successor = served.primary.map(|id| id.to_string()).unwrap_or_default();
-        let whole = cluster.wait_healthy(HEALTH).await?;
+        let healthy = cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         self.event.healthy_again_ms = Some(killed.at.elapsed().as_secs_f64() * 1000.0);
-        self.event.successor = whole.primary.map(|id| id.to_string()).unwrap_or_default();
-        self.event.rejoin = member_of(&whole, victim).map(|member| member.rejoin.clone()).unwrap_or_default();
-        if whole.primary == Some(victim) {
+        self.event.successor = healthy.primary.map(|id| id.to_string()).unwrap_or_default();
+        self.event.rejoin = member_of(&healthy, victim).map(|member| member.rejoin.clone()).unwrap_or_default();
+        if healthy.primary == Some(victim) {
             self.event.rejoin = "restart".into();
         }
-        self.event.phases_ms = phases(&whole, before.epoch);
+        self.event.phases_ms = phases(&healthy, before.epoch);
         self.measure(record).await
     }
 
-    /// The longest time without an acknowledgement around the kill.
+    /// Measures the longest gap between acknowledgements around the kill.
     async fn measure(&mut self, record: &Record) -> Result<()> {
-        let until = Instant::now() + FIRST_ACK;
+        let deadline = Instant::now() + ACK_TIMEOUT;
         while record.last_ack().is_none_or(|ack| ack.at_ns <= self.fault_ns) {
-            ensure_in_time!(Instant::now() < until, "the cluster is healthy but no write was acknowledged for {FIRST_ACK:?}");
+            ensure_in_time!(
+                Instant::now() < deadline,
+                "the cluster is healthy but no write was acknowledged for {ACK_TIMEOUT:?}"
+            );
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let before = u64::try_from(BEFORE.as_nanos()).unwrap_or(0);
-        let acks = record.acks_since(self.fault_ns.saturating_sub(before));
+        let lookback_ns = u64::try_from(GAP_LOOKBACK.as_nanos()).unwrap_or(0);
+        let acks = record.acks_since(self.fault_ns.saturating_sub(lookback_ns));
         let now = record.now_ns();
         self.event.gap_ms = largest_gap(&acks, self.fault_ns, now).ms(now);
         Ok(())
     }
 }
 
-/// Milliseconds of each phase of the appointments since `epoch`.
+/// Total milliseconds per phase of the promotions after `epoch`.
 fn phases(view: &ClusterView, epoch: Epoch) -> BTreeMap<String, f64> {
     let mut sum = BTreeMap::new();
     for (name, ms) in view.history.iter().filter(|entry| entry.epoch > epoch).flat_map(|entry| &entry.phases_ms) {

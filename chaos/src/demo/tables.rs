@@ -1,31 +1,31 @@
-//! What a person reads.
+//! Terminal output of the demo.
 
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{Cell, CellAlignment, Table};
 
 use crate::report::{EventReport, Report};
 
-/// Most rounds whose lines are printed at the end; a soak's are in its report.
+/// The final table shows at most this many rounds. The JSON report has all of them.
 const ROWS_MAX: usize = 50;
 
 /// Completes the line of a round.
-pub(super) fn progress(report: &Report, number: u32, of: u32) {
+pub(super) fn print_progress(report: &Report, number: u32, total: u32) {
     let Some(event) = report.events.last() else { return };
     if event.verdict != "ok" {
-        println!("\nround {number}/{of}: {}", event.verdict);
+        println!("\nround {number}/{total}: {}", event.verdict);
         return;
     }
     println!(
         ": {}; no write acknowledged for {}; healthy after {}{}; {} more writes acknowledged",
-        taken_over(event),
-        time(event.gap_ms),
-        event.healthy_again_ms.map_or_else(|| "-".into(), time),
+        describe_successor(event),
+        format_ms(event.gap_ms),
+        event.healthy_again_ms.map_or_else(|| "-".into(), format_ms),
         if event.rejoin.is_empty() { String::new() } else { format!(" ({})", event.rejoin) },
         event.acknowledged.unwrap_or_default(),
     );
 }
 
-/// One line a round.
+/// One row per round.
 pub(super) fn rounds(report: &Report) -> Table {
     let mut table = Table::new();
     let header = ["round", "killed", "took over", "write gap", "healthy after", "rejoined by", "acknowledged", "lost"];
@@ -33,14 +33,14 @@ pub(super) fn rounds(report: &Report) -> Table {
     let skipped = report.events.len().saturating_sub(ROWS_MAX);
     for (index, event) in report.events.iter().enumerate().skip(skipped) {
         table.add_row(vec![
-            right((index + 1).to_string()),
+            right_cell((index + 1).to_string()),
             Cell::new(&event.member),
             Cell::new(if event.successor.is_empty() { "-" } else { &event.successor }),
-            right(time(event.gap_ms)),
-            right(event.healthy_again_ms.map_or_else(|| "never".into(), time)),
+            right_cell(format_ms(event.gap_ms)),
+            right_cell(event.healthy_again_ms.map_or_else(|| "never".into(), format_ms)),
             Cell::new(if event.rejoin.is_empty() { "-" } else { &event.rejoin }),
-            right(count(event.acknowledged)),
-            right(count(event.lost)),
+            right_cell(format_count(event.acknowledged)),
+            right_cell(format_count(event.lost)),
         ]);
     }
     table
@@ -59,10 +59,10 @@ pub(super) fn verdict(report: &Report, unknown: u64) -> String {
         format!("outcome unknown      {unknown:>9}   (the connection broke before the answer; either is right)"),
     ];
     if gaps.n > 0 {
-        let (p50, p95, max) = (time(gaps.p50), time(gaps.p95), time(gaps.max));
+        let (p50, p95, max) = (format_ms(gaps.p50), format_ms(gaps.p95), format_ms(gaps.max));
         lines.push(format!("write gap            {p50:>9}   median of {}; 95 % {p95}, longest {max}", gaps.n));
     }
-    lines.push(report.conditions.line());
+    lines.push(report.conditions.summary());
     lines.push(if report.passed() {
         "Nothing that was acknowledged is missing, on any member.".into()
     } else {
@@ -71,7 +71,7 @@ pub(super) fn verdict(report: &Report, unknown: u64) -> String {
     lines.join("\n")
 }
 
-fn taken_over(event: &EventReport) -> String {
+fn describe_successor(event: &EventReport) -> String {
     if event.successor == event.member {
         format!("{} was restarted in place", event.member)
     } else {
@@ -79,17 +79,16 @@ fn taken_over(event: &EventReport) -> String {
     }
 }
 
-/// What was not counted is no zero.
-fn count(number: Option<u64>) -> String {
+/// An unknown count must not look like zero.
+fn format_count(number: Option<u64>) -> String {
     number.map_or_else(|| "?".into(), |number| number.to_string())
 }
 
-fn right(text: String) -> Cell {
+fn right_cell(text: String) -> Cell {
     Cell::new(text).set_alignment(CellAlignment::Right)
 }
 
-/// A time that a person reads at a glance.
-fn time(ms: f64) -> String {
+fn format_ms(ms: f64) -> String {
     if ms < 1000.0 { format!("{ms:.0} ms") } else { format!("{:.1} s", ms / 1000.0) }
 }
 
@@ -123,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_write_is_said_loudly() {
+    fn lost_write_is_reported_as_failed() {
         assert!(verdict(&report(), 0).contains("Nothing that was acknowledged is missing"));
         let lost = Report { lost: 1, ..report() };
         assert!(verdict(&lost, 0).contains("FAILED"));

@@ -12,15 +12,15 @@ use regent_core::{EngineKind, Epoch, Settings};
 use super::Options;
 use super::kubectl::Kubectl;
 use super::memory::AGENT;
+use super::power::Switches;
 use super::processes::{Victim, freeze_server, kill};
-use super::setting::{Pod, Setting};
-use super::switch::Switches;
+use super::testbed::{Pod, Testbed};
 use crate::apps::{DEADLINE, Fault, Platform, Route};
 use crate::cluster::member_of;
 use crate::workload::Targets;
 
 pub(crate) struct Kubernetes {
-    setting: Setting,
+    testbed: Testbed,
     switches: Switches,
 }
 
@@ -32,17 +32,20 @@ impl Kubernetes {
         let scripts = concat!(env!("CARGO_MANIFEST_DIR"), "/kube").into();
         let options = Options { engine, scripts, ..Options::from_arg_matches(&defaults)? };
         let kubectl = Kubectl::new(&options.namespace)?;
-        ensure!(kubectl.made_here().is_some(), "KUBECONFIG does not name a local test cluster: run chaos/kube/demo.sh --apps");
-        Ok(Self { switches: Switches::of(&kubectl, &options), setting: Setting::find(kubectl, &options).await? })
+        ensure!(
+            kubectl.local_cluster().is_some(),
+            "KUBECONFIG does not name a local test cluster: run chaos/kube/demo.sh --apps"
+        );
+        Ok(Self { switches: Switches::new(&kubectl, &options), testbed: Testbed::find(kubectl, &options).await? })
     }
 
     async fn primary_pod(&self, view: &ClusterView) -> Result<Pod> {
         let name = &view.primary.and_then(|id| member_of(view, id)).context("find the primary")?.name;
-        self.setting.pods().await?.into_iter().find(|pod| pod.name == *name).with_context(|| format!("find pod {name}"))
+        self.testbed.pods().await?.into_iter().find(|pod| pod.name == *name).with_context(|| format!("find pod {name}"))
     }
 
     async fn kubectl(&self, arguments: &[&str]) -> Result<()> {
-        self.setting.kubectl.long(arguments, DEADLINE).await.map(drop)
+        self.testbed.kubectl.run_long(arguments, DEADLINE).await.map(drop)
     }
 }
 
@@ -50,27 +53,27 @@ impl Platform for Kubernetes {
     const SERVICE_DELAY: Duration = Duration::ZERO;
 
     fn settings(&self) -> &Settings {
-        &self.setting.settings
+        &self.testbed.settings
     }
 
     fn endpoints(&self) -> Vec<(Route, SocketAddr)> {
-        vec![(Route::Service, self.setting.service)]
+        vec![(Route::Service, self.testbed.service)]
     }
 
     async fn targets(&self) -> Result<Targets> {
-        let pods = self.setting.pods().await?;
-        Ok(self.setting.targets(&pods, &self.setting.view(&pods).await?))
+        let pods = self.testbed.pods().await?;
+        Ok(self.testbed.targets(&pods, &self.testbed.view(&pods).await?))
     }
 
     async fn wait_healthy(&self) -> Result<ClusterView> {
-        self.setting.healthy(DEADLINE, |_| None).await.map(|(_, view)| view)
+        self.testbed.wait_healthy(DEADLINE, |_| None).await.map(|(_, view)| view)
     }
 
     async fn wait_primary_after(&self, epoch: Epoch) -> Result<ClusterView> {
         let obstacle = |view: &ClusterView| {
             (view.epoch <= epoch || view.phase != Some(Phase::Serving)).then(|| format!("{} is {:?}", view.epoch, view.phase))
         };
-        self.setting.wait_view(&self.setting.pods().await?, ("a new primary", DEADLINE), obstacle).await
+        self.testbed.wait_view(&self.testbed.pods().await?, ("a new primary", DEADLINE), obstacle).await
     }
 
     async fn inject(&self, fault: Fault, before: &ClusterView) -> Result<()> {
@@ -80,10 +83,10 @@ impl Platform for Kubernetes {
                 let regentctl = ["/regentctl", "--token-file", "/etc/regent/secret/token", "switchover", "--yes"];
                 self.kubectl(&[["exec", &pod.name, "-c", AGENT, "--"], regentctl].concat()).await
             }
-            Fault::Crash => kill(Victim::Server(self.setting.engine), &pod.uid),
-            Fault::Freeze => freeze_server(self.setting.engine, &pod.uid),
+            Fault::Crash => kill(Victim::Server(self.testbed.engine), &pod.uid),
+            Fault::Freeze => freeze_server(self.testbed.engine, &pod.uid),
             Fault::RollingRestart => {
-                let set = format!("statefulset/{}", self.setting.cluster);
+                let set = format!("statefulset/{}", self.testbed.cluster);
                 self.kubectl(&["rollout", "restart", &set]).await?;
                 self.kubectl(&["rollout", "status", &set, &format!("--timeout={}s", DEADLINE.as_secs())]).await
             }

@@ -1,4 +1,4 @@
-//! Nobody's databases are broken by accident: a cluster that the repository's scripts have not made is touched only after a yes.
+//! Prevents accidents: faults need confirmation on any cluster that the repository's scripts did not create.
 
 use std::io::{IsTerminal as _, Write as _, stdin, stdout};
 
@@ -7,35 +7,36 @@ use anyhow::{Context, Result, bail};
 use super::kubectl::Kubectl;
 use super::{Fault, Options};
 
-/// Which faults can be carried out on this cluster, after its owner's consent.
+/// Returns the faults that this cluster supports, after the user has confirmed them.
 ///
 /// # Errors
-/// When a fault was asked for that this cluster cannot have, or nobody said yes.
-pub(super) async fn faults(kubectl: &Kubectl, options: &Options) -> Result<Vec<Fault>> {
+/// If a requested fault is unsupported, or the user does not confirm.
+pub(super) async fn confirmed_faults(kubectl: &Kubectl, options: &Options) -> Result<Vec<Fault>> {
     let wanted = &options.faults.0;
-    if kubectl.made_here().is_some() {
+    if kubectl.local_cluster().is_some() {
         return Ok(wanted.clone());
     }
-    let (able, impossible): (Vec<Fault>, Vec<Fault>) = wanted.iter().partition(|fault| lacks(**fault, options).is_none());
-    if !impossible.is_empty() {
+    let (supported, unsupported): (Vec<Fault>, Vec<Fault>) =
+        wanted.iter().partition(|fault| missing_flag(**fault, options).is_none());
+    if !unsupported.is_empty() {
         let reasons: Vec<String> =
-            impossible.iter().filter_map(|fault| Some(format!("{fault} needs {}", lacks(*fault, options)?))).collect();
+            unsupported.iter().filter_map(|fault| Some(format!("{fault} needs {}", missing_flag(*fault, options)?))).collect();
         let reasons = format!("{} (see --help)", reasons.join(", "));
-        if wanted.len() != Fault::ALL.len() || able.is_empty() {
-            let rest = able.iter().map(Fault::to_string).collect::<Vec<_>>().join(",");
+        if wanted.len() != Fault::ALL.len() || supported.is_empty() {
+            let rest = supported.iter().map(Fault::to_string).collect::<Vec<_>>().join(",");
             let rest = if rest.is_empty() { rest } else { format!("; without them: --faults {rest}") };
             bail!("on a cluster that chaos/kube/up.sh has not made, {reasons}{rest}");
         }
         println!("Left out: {reasons}.");
     }
     if !options.dry_run && !options.yes {
-        ask(kubectl, &able, options).await?;
+        confirm(kubectl, &supported, options).await?;
     }
-    Ok(able)
+    Ok(supported)
 }
 
-/// The option without which this fault cannot be carried out on a cluster that was not made here.
-fn lacks(fault: Fault, options: &Options) -> Option<&'static str> {
+/// The missing flag, if any, that this fault needs on an external cluster.
+fn missing_flag(fault: Fault, options: &Options) -> Option<&'static str> {
     match fault {
         Fault::PowerOff | Fault::PowerCut => options.node_switch.is_none().then_some("--node-switch"),
         Fault::ApiDown | Fault::ApiDownKill => options.api_switch.is_none().then_some("--api-switch"),
@@ -44,9 +45,9 @@ fn lacks(fault: Fault, options: &Options) -> Option<&'static str> {
     }
 }
 
-async fn ask(kubectl: &Kubectl, faults: &[Fault], options: &Options) -> Result<()> {
+async fn confirm(kubectl: &Kubectl, faults: &[Fault], options: &Options) -> Result<()> {
     let Options { namespace, cluster, rounds, .. } = options;
-    let server = kubectl.text(&["config", "view", "--minify", "-o", "jsonpath={.clusters[0].cluster.server}"]).await;
+    let server = kubectl.run(&["config", "view", "--minify", "-o", "jsonpath={.clusters[0].cluster.server}"]).await;
     let server = server.unwrap_or_else(|_| "an unknown address".into());
     if !stdin().is_terminal() {
         bail!(
@@ -55,7 +56,7 @@ async fn ask(kubectl: &Kubectl, faults: &[Fault], options: &Options) -> Result<(
     }
     println!("KUBECONFIG names the cluster at {server}, which chaos/kube/up.sh has not made.");
     println!("The primary of {namespace}/{cluster} will be lost {rounds} times by each of");
-    faults.iter().for_each(|fault| println!("{}", fault.line()));
+    faults.iter().for_each(|fault| println!("{}", fault.help_line()));
     print!("Type the name of the StatefulSet to go on: ");
     stdout().flush().context("ask")?;
     let line = tokio::task::spawn_blocking(|| {
@@ -63,14 +64,14 @@ async fn ask(kubectl: &Kubectl, faults: &[Fault], options: &Options) -> Result<(
         stdin().read_line(&mut line).map(|_| line)
     });
     let line = line.await.context("wait for the answer")?.context("read the answer")?;
-    if !agrees(&line, cluster) {
+    if !is_confirmed(&line, cluster) {
         bail!("nothing was touched: '{}' is not '{cluster}'", line.trim());
     }
     Ok(())
 }
 
-/// Whether what was typed names the StatefulSet.
-fn agrees(line: &str, cluster: &str) -> bool {
+/// Whether the typed line is the StatefulSet's name.
+fn is_confirmed(line: &str, cluster: &str) -> bool {
     line.trim() == cluster
 }
 
@@ -79,10 +80,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_name_itself_is_a_yes() {
-        assert!(agrees("shop\n", "shop"));
-        for no in ["\n", "y\n", "yes\n", "shop2\n", ""] {
-            assert!(!agrees(no, "shop"), "{no:?}");
+    fn only_the_exact_name_confirms() {
+        assert!(is_confirmed("shop\n", "shop"));
+        for input in ["\n", "y\n", "yes\n", "shop2\n", ""] {
+            assert!(!is_confirmed(input, "shop"), "{input:?}");
         }
     }
 }

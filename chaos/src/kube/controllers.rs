@@ -1,4 +1,4 @@
-//! Regent's controllers die at random instants all the while: databases must not need them, and what they had begun must go on.
+//! Kills Regent's controllers at random times. Databases must not depend on them, and interrupted operations must resume.
 
 use std::time::Duration;
 
@@ -10,28 +10,25 @@ use tokio::time::sleep;
 
 use super::kubectl::Kubectl;
 
-/// Their pods.
-const LABEL: &str = "app.kubernetes.io/part-of=regent";
+const POD_SELECTOR: &str = "app.kubernetes.io/part-of=regent";
 
-/// Kills them until it is stopped.
-pub(super) struct Killer {
+/// Kills controller pods until dropped.
+pub(super) struct ControllerKiller {
     killed: tokio::sync::watch::Receiver<u32>,
     task: JoinHandle<()>,
 }
 
-// === impl Killer ===
-
-impl Killer {
-    /// In the namespace of `kubectl`, one every 5 to 15 s.
+impl ControllerKiller {
+    /// Kills one pod every 5 to 15 s, in the namespace of `kubectl`.
     pub(super) fn start(kubectl: Kubectl, seed: u64) -> Self {
-        let (tell, killed) = tokio::sync::watch::channel(0);
+        let (counter, killed) = tokio::sync::watch::channel(0);
         let task = tokio::spawn(async move {
             let mut random = StdRng::seed_from_u64(seed);
             loop {
                 sleep(Duration::from_millis(random.random_range(5000..15000))).await;
                 match kill(&kubectl, &mut random).await {
-                    Ok(()) => tell.send_modify(|count| *count += 1),
-                    // The API server may be what is being tried.
+                    Ok(()) => counter.send_modify(|count| *count += 1),
+                    // The current fault may have stopped the API server.
                     Err(error) => tracing::debug!(%error, "no controller was killed"),
                 }
             }
@@ -39,25 +36,25 @@ impl Killer {
         Self { killed, task }
     }
 
-    /// How many have died so far.
+    /// Number of kills so far.
     pub(super) fn count(&self) -> u32 {
         *self.killed.borrow()
     }
 }
 
-impl Drop for Killer {
+impl Drop for ControllerKiller {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
 async fn kill(kubectl: &Kubectl, random: &mut StdRng) -> Result<()> {
-    let pods = kubectl.get(&["pods", "-l", LABEL]).await?;
+    let pods = kubectl.get(&["pods", "-l", POD_SELECTOR]).await?;
     let names: Vec<&str> =
         pods["items"].as_array().into_iter().flatten().filter_map(|pod| pod["metadata"]["name"].as_str()).collect();
     if names.is_empty() {
         anyhow::bail!("there is none");
     }
     let name = names[random.random_range(0..names.len())];
-    kubectl.text(&["delete", "pod", name, "--force", "--grace-period=0", "--wait=false"]).await.map(drop)
+    kubectl.run(&["delete", "pod", name, "--force", "--grace-period=0", "--wait=false"]).await.map(drop)
 }

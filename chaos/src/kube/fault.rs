@@ -1,24 +1,23 @@
-//! What can be done to a primary on a Kubernetes.
+//! The faults of the Kubernetes scenario.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// A fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     /// SIGKILL to the server in the primary's pod.
     KillServer,
-    /// SIGKILL to the first process of the database's container: the supervisor, and with it all others.
+    /// SIGKILL to the supervisor. It is the database container's first process, so all others die too.
     KillContainer,
     /// SIGKILL to the agent of the primary.
     KillAgent,
-    /// Every agent's container is replaced by one of another image, the primary's as the last.
+    /// Every agent container gets another image, the primary's last.
     UpgradeAgent,
     /// The pod is deleted, with its grace period.
     DeletePod,
-    /// The pod is deleted without one.
+    /// The pod is deleted without a grace period.
     ForceDelete,
-    /// The pod is deleted, and its volumes with all that is on them.
+    /// The pod and its volumes are deleted.
     LoseVolume,
     /// Power cut of the pod's node.
     PowerOff,
@@ -26,51 +25,49 @@ pub enum Fault {
     PowerCut,
     /// The pod's node is drained.
     Drain,
-    /// All pods are made anew, one after the other, the primary's as the last.
+    /// All pods are recreated one at a time, the primary's last.
     RollingUpdate,
     /// The StatefulSet is scaled down to one pod, and up again.
     Scale,
-    /// The API server is away for a while, nothing else happens.
+    /// The API server is down for a while, with no other fault.
     ApiDown,
-    /// The API server is away, and the server is killed.
+    /// The database server is killed while the API server is down.
     ApiDownKill,
-    /// No controller answers for the webhook, and the pod is deleted.
+    /// The pod is deleted while no controller serves the webhook.
     WebhookDown,
-    /// The object of kind `Database` asks for another setting, with which every server starts anew.
+    /// The `Database` changes a parameter that restarts every server.
     ChangeSettings,
-    /// It asks for another memory, and for other processors.
+    /// The `Database` changes its memory and CPU.
     ChangeResources,
-    /// It asks for a patch release: the servers' image by another tag.
+    /// The `Database` requests a patch release, which is the same image under another tag.
     NewVersion,
-    /// It asks for another setting, and may restart servers at another hour only; then at any.
-    Window,
-    /// It asks for larger volumes where the class cannot give any, and for the old ones again.
-    Grow,
-    /// It asks for one member more, and then for as many as before.
+    /// The `Database` changes a parameter outside its maintenance window. The window is then removed.
+    RestartWindow,
+    /// The `Database` requests larger volumes, which the storage class refuses, and then the old size.
+    GrowVolumes,
+    /// The `Database` adds one member, and removes it again.
     MoreMembers,
-    /// It is put to sleep, and woken.
+    /// The `Database` is stopped and started again.
     Sleep,
 }
 
-/// Several, in the order in which they are carried out.
+/// Faults in the order of injection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Faults(pub Vec<Fault>);
 
-/// What must become of the primary.
+/// A fault's expected effect on the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Expected {
-    /// Somebody serves in a later epoch.
-    Change,
-    /// The same goes on, or another one serves: depends on who is back first.
+    /// A primary serves in a later epoch.
+    NewEpoch,
+    /// The primary may or may not change, depending on which member recovers first.
     Either,
-    /// The same goes on in the same epoch: everything else is a defect.
-    Nothing,
+    /// The primary and its epoch must not change.
+    SameEpoch,
 }
 
-// === impl Fault ===
-
 impl Fault {
-    /// Every fault.
+    /// Every fault that needs no `Database` resource.
     pub const ALL: [Self; 15] = [
         Self::KillServer,
         Self::KillContainer,
@@ -89,30 +86,35 @@ impl Fault {
         Self::WebhookDown,
     ];
 
-    /// What can be asked of an object of kind `Database`.
-    pub const WISHES: [Self; 7] =
-        [Self::ChangeSettings, Self::ChangeResources, Self::NewVersion, Self::Window, Self::Grow, Self::MoreMembers, Self::Sleep];
+    /// The faults that change the spec of a `Database`.
+    pub const SPEC_CHANGES: [Self; 7] = [
+        Self::ChangeSettings,
+        Self::ChangeResources,
+        Self::NewVersion,
+        Self::RestartWindow,
+        Self::GrowVolumes,
+        Self::MoreMembers,
+        Self::Sleep,
+    ];
 
     pub(super) fn expected(self) -> Expected {
         match self {
-            Self::ApiDown => Expected::Nothing,
+            Self::ApiDown => Expected::SameEpoch,
             Self::KillAgent | Self::UpgradeAgent | Self::PowerCut | Self::Scale => Expected::Either,
-            Self::Grow | Self::MoreMembers | Self::Sleep => Expected::Either,
-            _ => Expected::Change,
+            Self::GrowVolumes | Self::MoreMembers | Self::Sleep => Expected::Either,
+            _ => Expected::NewEpoch,
         }
     }
 
-    /// Whether the API server is away meanwhile.
-    pub(super) fn without_api(self) -> bool {
+    pub(super) fn stops_api_server(self) -> bool {
         matches!(self, Self::ApiDown | Self::ApiDownKill)
     }
 
-    /// For people: its name, and what is done.
-    pub(super) fn line(self) -> String {
-        format!("  {:<16} {}", self.to_string(), self.deed())
+    pub(super) fn help_line(self) -> String {
+        format!("  {:<16} {}", self.to_string(), self.description())
     }
 
-    fn deed(self) -> &'static str {
+    fn description(self) -> &'static str {
         match self {
             Self::KillServer => "SIGKILL to the server in the primary's pod",
             Self::KillContainer => "SIGKILL to the database's container in the primary's pod",
@@ -132,8 +134,8 @@ impl Fault {
             Self::ChangeSettings => "the Database asks for another max_connections: every server starts anew",
             Self::ChangeResources => "the Database asks for other processors and memory: every pod is made anew",
             Self::NewVersion => "the Database asks for a patch release: the same image by a tag that ends in .99",
-            Self::Window => "the Database asks for another setting at a later hour, and then for now",
-            Self::Grow => "the Database asks for larger volumes, which the class refuses, and for the old ones",
+            Self::RestartWindow => "the Database asks for another setting at a later hour, and then for now",
+            Self::GrowVolumes => "the Database asks for larger volumes, which the class refuses, and for the old ones",
             Self::MoreMembers => "the Database asks for one member more, and for as many as before",
             Self::Sleep => "the Database is put to sleep, and woken",
         }
@@ -161,8 +163,8 @@ impl fmt::Display for Fault {
             Self::ChangeSettings => "change-settings",
             Self::ChangeResources => "change-resources",
             Self::NewVersion => "new-version",
-            Self::Window => "window",
-            Self::Grow => "grow",
+            Self::RestartWindow => "window",
+            Self::GrowVolumes => "grow",
             Self::MoreMembers => "more-members",
             Self::Sleep => "sleep",
         })
@@ -173,15 +175,13 @@ impl FromStr for Fault {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let all = || Self::ALL.into_iter().chain(Self::WISHES);
+        let all = || Self::ALL.into_iter().chain(Self::SPEC_CHANGES);
         let known = || all().map(|fault| fault.to_string()).collect::<Vec<_>>().join(", ");
         all()
             .find(|fault| fault.to_string() == text)
             .ok_or_else(|| format!("unknown fault '{text}': say all, or some of {}", known()))
     }
 }
-
-// === impl Faults ===
 
 impl FromStr for Faults {
     type Err = String;

@@ -8,28 +8,23 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use tokio::time::timeout;
 
-/// The most that one call may take.
-const CALL: Duration = Duration::from_secs(20);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Speaks to the cluster that KUBECONFIG names.
+/// Runs `kubectl` in one namespace of the cluster in KUBECONFIG.
 #[derive(Clone, Debug)]
 pub(super) struct Kubectl {
     namespace: String,
     kubeconfig: PathBuf,
 }
 
-// === impl Kubectl ===
-
 impl Kubectl {
-    /// For one namespace.
     pub(super) fn new(namespace: &str) -> Result<Self> {
         let kubeconfig = std::env::var_os("KUBECONFIG")
             .context("KUBECONFIG is not set: start a Kubernetes by chaos/kube/up.sh and set what it prints")?;
         Ok(Self { namespace: namespace.to_owned(), kubeconfig: kubeconfig.into() })
     }
 
-    /// The same cluster, another namespace.
-    pub(super) fn of(&self, namespace: &str) -> Self {
+    pub(super) fn in_namespace(&self, namespace: &str) -> Self {
         Self { namespace: namespace.to_owned(), kubeconfig: self.kubeconfig.clone() }
     }
 
@@ -37,41 +32,41 @@ impl Kubectl {
         &self.namespace
     }
 
-    /// Name of the cluster, if `chaos/kube/up.sh` has made it.
-    pub(super) fn made_here(&self) -> Option<&str> {
-        let folder = self.kubeconfig.parent()?;
-        folder.join("settings").exists().then(|| folder.file_name()?.to_str())?
+    /// The cluster's name, if `chaos/kube/up.sh` created it.
+    pub(super) fn local_cluster(&self) -> Option<&str> {
+        let dir = self.kubeconfig.parent()?;
+        dir.join("settings").exists().then(|| dir.file_name()?.to_str())?
     }
 
-    /// What it prints. Its error output becomes the error.
-    pub(super) async fn text(&self, args: &[&str]) -> Result<String> {
+    /// Returns the standard output. On failure, the error contains the standard error.
+    pub(super) async fn run(&self, args: &[&str]) -> Result<String> {
         let mut command = Command::new("kubectl");
         command.args(["--request-timeout=15s", "--namespace", &self.namespace]).args(args);
-        run(command, CALL).await
+        run(command, CALL_TIMEOUT).await
     }
 
-    /// The same for what takes as long as it takes: without a deadline of the request.
-    pub(super) async fn long(&self, args: &[&str], deadline: Duration) -> Result<String> {
+    /// Runs a slow command, without kubectl's request timeout.
+    pub(super) async fn run_long(&self, args: &[&str], deadline: Duration) -> Result<String> {
         let mut command = Command::new("kubectl");
         command.args(["--namespace", &self.namespace]).args(args);
         run(command, deadline).await
     }
 
-    /// An object or a list.
+    /// Gets an object or a list as JSON.
     pub(super) async fn get(&self, args: &[&str]) -> Result<Value> {
-        let text = self.text(&[&["get", "-o", "json"], args].concat()).await?;
+        let text = self.run(&[&["get", "-o", "json"], args].concat()).await?;
         serde_json::from_str(&text).with_context(|| format!("read what `kubectl get {}` printed", args.join(" ")))
     }
 }
 
-/// Runs a program to its end; its error output becomes the error.
+/// Runs a command to completion. On failure, the error contains the standard error.
 pub(super) async fn run(mut command: Command, deadline: Duration) -> Result<String> {
-    let shown = format!("{command:?}");
+    let line = format!("{command:?}");
     let output = tokio::task::spawn_blocking(move || command.stdin(Stdio::null()).output());
-    let output = timeout(deadline, output).await.with_context(|| format!("{shown} did not end within {deadline:?}"))?;
-    let output = output.context("wait for a program")?.with_context(|| format!("run {shown}"))?;
+    let output = timeout(deadline, output).await.with_context(|| format!("{line} did not end within {deadline:?}"))?;
+    let output = output.context("wait for a program")?.with_context(|| format!("run {line}"))?;
     if !output.status.success() {
-        bail!("{shown} failed ({}): {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
+        bail!("{line} failed ({}): {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
     }
-    String::from_utf8(output.stdout).with_context(|| format!("read what {shown} printed"))
+    String::from_utf8(output.stdout).with_context(|| format!("read what {line} printed"))
 }

@@ -1,37 +1,37 @@
-//! What the sidecars hold, as the kubelets see it.
+//! Memory usage of the agent sidecars, as the kubelets report it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-use super::setting::{Pod, Setting};
+use super::testbed::{Pod, Testbed};
 
 /// Name of the injected sidecar.
 pub(super) const AGENT: &str = "regent-agent";
 
-/// The working set of each pod's agent, MiB. Needs the right to ask nodes for their statistics.
-pub(super) async fn agents(setting: &Setting, pods: &[Pod]) -> Result<BTreeMap<String, f64>> {
-    let mut found = BTreeMap::new();
+/// The working set of each pod's agent in MiB. Needs permission to read node statistics.
+pub(super) async fn agent_usage(testbed: &Testbed, pods: &[Pod]) -> Result<BTreeMap<String, f64>> {
+    let mut usage = BTreeMap::new();
     let nodes: BTreeSet<&str> = pods.iter().map(|pod| pod.node.as_str()).filter(|node| !node.is_empty()).collect();
     for node in nodes {
-        let text = setting.kubectl.text(&["get", "--raw", &format!("/api/v1/nodes/{node}/proxy/stats/summary")]).await?;
+        let text = testbed.kubectl.run(&["get", "--raw", &format!("/api/v1/nodes/{node}/proxy/stats/summary")]).await?;
         let summary: Value = serde_json::from_str(&text).with_context(|| format!("read the statistics of node {node}"))?;
-        found.extend(working_sets(&summary, setting.kubectl.namespace(), pods));
+        usage.extend(working_sets(&summary, testbed.kubectl.namespace(), pods));
     }
-    Ok(found)
+    Ok(usage)
 }
 
 fn working_sets(summary: &Value, namespace: &str, pods: &[Pod]) -> Vec<(String, f64)> {
-    let all = summary["pods"].as_array().into_iter().flatten();
-    let ours = all.filter_map(|one| {
-        let name = one["podRef"]["name"].as_str()?;
-        let known = one["podRef"]["namespace"] == namespace && pods.iter().any(|pod| pod.name == name);
-        let agent = one["containers"].as_array()?.iter().find(|container| container["name"] == AGENT)?;
+    let entries = summary["pods"].as_array().into_iter().flatten();
+    let usage = entries.filter_map(|entry| {
+        let name = entry["podRef"]["name"].as_str()?;
+        let known = entry["podRef"]["namespace"] == namespace && pods.iter().any(|pod| pod.name == name);
+        let agent = entry["containers"].as_array()?.iter().find(|container| container["name"] == AGENT)?;
         let bytes = agent["memory"]["workingSetBytes"].as_f64()?;
         known.then(|| (name.to_owned(), bytes / f64::from(1 << 20)))
     });
-    ours.collect()
+    usage.collect()
 }
 
 #[cfg(test)]

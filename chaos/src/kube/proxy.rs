@@ -1,5 +1,4 @@
-//! A way to the API server that costs little: `kubectl` itself takes a tenth of a second of a processor each time, and pods are
-//! asked for all the time.
+//! Cheap access to the API server through `kubectl proxy`. Pods are polled constantly, and each `kubectl` call costs 0.1 s of CPU.
 
 use std::fs::DirBuilder;
 use std::io::{BufRead as _, BufReader};
@@ -15,46 +14,42 @@ use tokio::time::timeout;
 
 use crate::cluster::get_over;
 
-/// Deadline of one request.
-const REQUEST: Duration = Duration::from_secs(5);
-/// What it says once it listens.
-const LISTENS: &str = "Starting to serve on ";
-/// Its socket, in its folder.
-const SOCKET: &str = "kubectl";
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// `kubectl proxy` prints this once it listens.
+const READY_PREFIX: &str = "Starting to serve on ";
+const SOCKET_NAME: &str = "kubectl";
 
 /// A running `kubectl proxy`; ends when it is dropped.
 pub(super) struct Proxy {
     child: Child,
-    /// Nobody else may look into it.
-    folder: PathBuf,
+    /// Contains the socket. Only the current user has access.
+    dir: PathBuf,
 }
 
-// === impl Proxy ===
-
 impl Proxy {
-    /// Starts it at a socket that only this user reaches: whoever does has the rights of the kubeconfig.
+    /// Listens on a private socket, because any client gets the permissions of the kubeconfig.
     pub(super) fn start() -> Result<Self> {
-        let folder = std::env::temp_dir().join(format!("regent-kube-proxy-{}", std::process::id()));
-        DirBuilder::new().mode(0o700).create(&folder).with_context(|| format!("make the folder {}", folder.display()))?;
+        let dir = std::env::temp_dir().join(format!("regent-kube-proxy-{}", std::process::id()));
+        DirBuilder::new().mode(0o700).create(&dir).with_context(|| format!("make the folder {}", dir.display()))?;
         let mut command = Command::new("kubectl");
-        command.arg("proxy").arg(format!("--unix-socket={}", folder.join(SOCKET).display()));
+        command.arg("proxy").arg(format!("--unix-socket={}", dir.join(SOCKET_NAME).display()));
         let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-        let mut proxy = Self { child: child.context("start kubectl proxy")?, folder };
+        let mut proxy = Self { child: child.context("start kubectl proxy")?, dir };
         let mut line = String::new();
         if let Some(output) = proxy.child.stdout.take() {
             BufReader::new(output).read_line(&mut line).context("read what kubectl proxy says")?;
         }
-        if !line.starts_with(LISTENS) {
+        if !line.starts_with(READY_PREFIX) {
             bail!("kubectl proxy does not listen: '{}'", line.trim());
         }
         Ok(proxy)
     }
 
-    /// One object or list.
+    /// Gets an object or a list as JSON.
     pub(super) async fn get(&self, path: &str) -> Result<Value> {
-        let ask = async { get_over(UnixStream::connect(self.folder.join(SOCKET)).await?, "localhost", path, None).await };
-        let answer = timeout(REQUEST, ask).await;
-        let (status, body) = answer.with_context(|| format!("{path}: no answer within {REQUEST:?}"))??;
+        let request = async { get_over(UnixStream::connect(self.dir.join(SOCKET_NAME)).await?, "localhost", path, None).await };
+        let reply = timeout(REQUEST_TIMEOUT, request).await;
+        let (status, body) = reply.with_context(|| format!("{path}: no answer within {REQUEST_TIMEOUT:?}"))??;
         if status != 200 {
             bail!("{path}: the API server answers {status}: {}", String::from_utf8_lossy(&body).trim());
         }
@@ -64,11 +59,11 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        // It may have ended by itself.
-        let _gone = self.child.kill();
+        // It may have exited already.
+        let _killed = self.child.kill();
         let _status = self.child.wait();
-        if let Err(error) = std::fs::remove_dir_all(&self.folder) {
-            eprintln!("{} could not be removed: {error}", self.folder.display());
+        if let Err(error) = std::fs::remove_dir_all(&self.dir) {
+            eprintln!("{} could not be removed: {error}", self.dir.display());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! One round: a fault, who takes over, until everybody is back.
+//! One round: inject a fault, wait for a primary, then wait until all members are healthy.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,146 +10,140 @@ use regent_core::{Epoch, MemberId};
 use tokio_util::sync::CancellationToken;
 
 use super::Options;
-use super::arrivals::Arrivals;
+use super::endpoint_slice::SliceWatch;
 use super::fault::{Expected, Fault};
-use super::setting::{Pod, Setting, started_again};
-use super::slice::SliceWatch;
-use super::strike::Strike;
+use super::injection::Injection;
+use super::service_probe::ServiceProbe;
+use super::testbed::{Pod, Testbed, has_restarted};
 use crate::checker::largest_gap;
 use crate::ensure_in_time;
 use crate::record::{Ack, Record};
 use crate::report::EventReport;
 
-/// Longest time until a former primary is back: its node's start, a reclone, and the kubelet's pause before a container that
-/// was killed several times is started again (up to 5 min).
-pub(super) const HEALTH: Duration = Duration::from_secs(600);
-/// Longest time until writes are acknowledged again.
-const SERVED: Duration = Duration::from_secs(300);
-/// Acknowledgements of this long before the fault are looked at for the gap.
-const BEFORE: Duration = Duration::from_millis(500);
-/// Switchovers that are tried before a roll-out.
-const SWITCHOVERS: u32 = 3;
-/// Pause between two looks while nothing may happen.
-const WATCH: Duration = Duration::from_millis(200);
+/// Time for a former primary to rejoin. It covers a node start, a reclone, and the kubelet's restart backoff of up to 5 min.
+pub(super) const HEALTH_TIMEOUT: Duration = Duration::from_secs(600);
+/// Time until writes must be acknowledged again.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
+/// The gap measurement includes acknowledgements from this long before the fault.
+const GAP_LOOKBACK: Duration = Duration::from_millis(500);
+/// Attempts to move the primary before a rolling update.
+const MAX_SWITCHOVERS: u32 = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What a round says that was ended by a signal.
 const INTERRUPTED: &str = "interrupted by a signal";
 
-/// A round: what is known when it fails stays in it.
+/// A round keeps its partial results if it fails.
 pub(super) struct Round<'a> {
-    pub(super) setting: &'a Setting,
+    pub(super) testbed: &'a Testbed,
     pub(super) record: &'a Record,
     pub(super) options: &'a Options,
     pub(super) slice: &'a SliceWatch,
-    pub(super) arrivals: &'a Arrivals,
+    pub(super) probe: &'a ServiceProbe,
     pub(super) stop: &'a CancellationToken,
     pub(super) fault: Fault,
     pub(super) event: EventReport,
-    /// When the fault was carried out, in the record's time.
-    pub(super) struck_ns: u64,
-    /// Other times without an acknowledgement of at least 100 ms, besides the longest: ms since the fault, and how long.
-    pub(super) more_gaps: Vec<(f64, f64)>,
+    /// When the fault was injected, on the record's clock.
+    pub(super) fault_ns: u64,
+    /// Write gaps of at least 100 ms other than the longest: (ms since the fault, length in ms).
+    pub(super) other_gaps: Vec<(f64, f64)>,
 }
 
 /// The cluster before the fault.
-struct Before {
+struct Baseline {
     pods: Vec<Pod>,
     view: ClusterView,
     primary: MemberId,
     pod: Pod,
 }
 
-// === impl Round ===
-
 impl Round<'_> {
-    /// Plays it.
-    pub(super) async fn play(&mut self) -> Result<()> {
+    pub(super) async fn run(&mut self) -> Result<()> {
         let stop = self.stop;
-        let before = stop.run_until_cancelled(self.before()).await.context(INTERRUPTED)??;
+        let before = stop.run_until_cancelled(self.prepare()).await.context(INTERRUPTED)??;
         self.event.member = before.pod.name.clone();
-        let strike = Strike::prepare(self.fault, self.setting, &before.pods, &before.pod, self.options).await?;
-        let played = stop.run_until_cancelled(self.strike_and_wait(&before, &strike)).await;
-        // What was switched off is switched on again, whatever has become of the cluster.
-        strike.take_back().await.context("take the fault back")?;
-        played.context(INTERRUPTED)?
+        let injection = Injection::prepare(self.fault, self.testbed, &before.pods, &before.pod, self.options).await?;
+        let result = stop.run_until_cancelled(self.inject_and_wait(&before, &injection)).await;
+        // Revert the fault whatever state the cluster is in.
+        injection.revert().await.context("take the fault back")?;
+        result.context(INTERRUPTED)?
     }
 
-    /// A whole cluster; for a roll-out one whose primary is the pod that comes last in it.
-    async fn before(&self) -> Result<Before> {
-        let (mut pods, mut view) = self.setting.healthy(HEALTH, |_| None).await?;
-        let last = format!("{}-0", self.setting.cluster);
-        for number in 1..=SWITCHOVERS {
-            if self.fault != Fault::RollingUpdate || primary_of(&view) == last {
+    /// Waits for a healthy cluster. For a rolling update, it moves the primary to the pod that is updated last.
+    async fn prepare(&self) -> Result<Baseline> {
+        let (mut pods, mut view) = self.testbed.wait_healthy(HEALTH_TIMEOUT, |_| None).await?;
+        let last = format!("{}-0", self.testbed.cluster);
+        for attempt in 1..=MAX_SWITCHOVERS {
+            if self.fault != Fault::RollingUpdate || primary_name(&view) == last {
                 break;
             }
             let regentctl = ["/regentctl", "--token-file", "/etc/regent/secret/token", "switchover", "--to", &last, "-y"];
             let args = [&["exec", &last, "-c", "regent-agent", "--"], &regentctl[..]].concat();
-            let asked = self.setting.kubectl.long(&args, SERVED).await;
-            // One that is rolled back, because somebody was late, is no defect.
-            if number == SWITCHOVERS {
-                asked.context("make the pod primary that a roll-out reaches last")?;
+            let result = self.testbed.kubectl.run_long(&args, WRITE_TIMEOUT).await;
+            // A switchover may be rolled back because a member was slow, so only the last attempt must succeed.
+            if attempt == MAX_SWITCHOVERS {
+                result.context("make the pod primary that a roll-out reaches last")?;
             }
-            (pods, view) = self.setting.healthy(HEALTH, |_| None).await?;
+            (pods, view) = self.testbed.wait_healthy(HEALTH_TIMEOUT, |_| None).await?;
         }
         let primary = view.primary.context("find the primary")?;
-        let name = primary_of(&view);
+        let name = primary_name(&view);
         let pod = pods.iter().find(|pod| pod.name == name).with_context(|| format!("find the pod of {primary}"))?.clone();
-        Ok(Before { pods, view, primary, pod })
+        Ok(Baseline { pods, view, primary, pod })
     }
 
-    async fn strike_and_wait(&mut self, before: &Before, strike: &Strike<'_>) -> Result<()> {
-        let (struck_ns, struck) = (self.record.now_ns(), Instant::now());
-        self.struck_ns = struck_ns;
-        strike.carry_out().await?;
-        self.served(before).await?;
+    async fn inject_and_wait(&mut self, before: &Baseline, injection: &Injection<'_>) -> Result<()> {
+        let (fault_ns, fault_at) = (self.record.now_ns(), Instant::now());
+        self.fault_ns = fault_ns;
+        injection.inject().await?;
+        self.wait_for_effect(before).await?;
         if self.fault == Fault::ApiDownKill {
-            // Only now can the Service follow.
-            strike.take_back().await?;
+            // The Service cannot move until the API server is back.
+            injection.revert().await?;
         }
-        // By whoever serves now: what the old primary acknowledged before its end says nothing.
-        self.first_ack(self.record.now_ns()).await?;
-        strike.take_back().await?;
-        let (_, whole) = self.setting.healthy(HEALTH, |pods| not_yet(self.fault, before, pods)).await?;
-        self.measure(struck_ns, struck, before, &whole);
-        if self.fault.expected() == Expected::Nothing && whole.epoch != before.view.epoch {
+        // Wait for a new ack, because the former primary may have acknowledged writes after the fault began.
+        self.wait_for_ack(self.record.now_ns()).await?;
+        injection.revert().await?;
+        let (_, healthy) = self.testbed.wait_healthy(HEALTH_TIMEOUT, |pods| pending_effect(self.fault, before, pods)).await?;
+        self.measure(fault_ns, fault_at, before, &healthy);
+        if self.fault.expected() == Expected::SameEpoch && healthy.epoch != before.view.epoch {
             bail!(
                 "nobody should have been demoted, but {} follows {}: {:?}",
-                whole.epoch,
+                healthy.epoch,
                 before.view.epoch,
-                whole.history.last()
+                healthy.history.last()
             );
         }
         Ok(())
     }
 
-    /// Waits until somebody serves as expected.
-    async fn served(&self, before: &Before) -> Result<()> {
+    /// Waits for the fault's expected effect on the primary.
+    async fn wait_for_effect(&self, before: &Baseline) -> Result<()> {
         let old = before.view.epoch;
         match self.fault.expected() {
-            Expected::Change => {
-                // A drain or a roll-out has made pods anew: the old addresses lead nowhere.
-                let pods = if self.fault.without_api() { None } else { self.setting.pods().await.ok() };
-                let accept = |view: &ClusterView| {
-                    let over = view.epoch > old && view.phase == Some(Phase::Serving);
-                    (!over).then(|| format!("{} {:?}", view.epoch, view.phase))
+            Expected::NewEpoch => {
+                // A drain or rollout recreates pods, so their old addresses are stale.
+                let pods = if self.fault.stops_api_server() { None } else { self.testbed.pods().await.ok() };
+                let problem = |view: &ClusterView| {
+                    let is_done = view.epoch > old && view.phase == Some(Phase::Serving);
+                    (!is_done).then(|| format!("{} {:?}", view.epoch, view.phase))
                 };
-                let what = ("a primary after the fault", SERVED);
-                self.setting.wait_view(pods.as_deref().unwrap_or(&before.pods), what, accept).await.map(drop)
+                let what = ("a primary after the fault", WRITE_TIMEOUT);
+                self.testbed.wait_view(pods.as_deref().unwrap_or(&before.pods), what, problem).await.map(drop)
             }
-            // A lease that nobody renewed would be over by then.
+            // Long enough for an unrenewed lease to expire.
             Expected::Either => {
-                tokio::time::sleep(self.setting.settings.quorum_timeout()).await;
+                tokio::time::sleep(self.testbed.settings.quorum_timeout()).await;
                 Ok(())
             }
-            Expected::Nothing => {
-                let until = Instant::now() + self.options.outage;
-                while Instant::now() < until {
-                    // Agents that are slow to answer have demoted nobody; the epoch is compared at the end too.
-                    match self.setting.view(&before.pods).await {
+            Expected::SameEpoch => {
+                let deadline = Instant::now() + self.options.outage;
+                while Instant::now() < deadline {
+                    // A slow reply is not a demotion. The epoch is compared again at the end.
+                    match self.testbed.view(&before.pods).await {
                         Ok(view) if view.epoch != old || view.phase != Some(Phase::Serving) => {
                             bail!("nobody should have been demoted, but {} is {:?}: {}", view.epoch, view.phase, view.status);
                         }
-                        _ => tokio::time::sleep(WATCH).await,
+                        _ => tokio::time::sleep(POLL_INTERVAL).await,
                     }
                 }
                 Ok(())
@@ -157,93 +151,92 @@ impl Round<'_> {
         }
     }
 
-    /// Waits for an acknowledgement that is given after this instant.
-    async fn first_ack(&self, since_ns: u64) -> Result<()> {
-        let until = Instant::now() + SERVED;
+    /// Waits for an acknowledgement after `since_ns`.
+    async fn wait_for_ack(&self, since_ns: u64) -> Result<()> {
+        let deadline = Instant::now() + WRITE_TIMEOUT;
         while self.record.last_ack().is_none_or(|ack| ack.at_ns <= since_ns) {
-            ensure_in_time!(Instant::now() < until, "a primary serves, but no write was acknowledged for {SERVED:?}");
+            ensure_in_time!(Instant::now() < deadline, "a primary serves, but no write was acknowledged for {WRITE_TIMEOUT:?}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         Ok(())
     }
 
-    fn measure(&mut self, struck_ns: u64, struck: Instant, before: &Before, whole: &ClusterView) {
-        self.event.healthy_again_ms = Some(struck.elapsed().as_secs_f64() * 1000.0);
-        self.event.successor = primary_of(whole);
-        let victim = whole.members.iter().find(|member| member.id == before.primary);
+    fn measure(&mut self, fault_ns: u64, fault_at: Instant, before: &Baseline, healthy: &ClusterView) {
+        self.event.healthy_again_ms = Some(fault_at.elapsed().as_secs_f64() * 1000.0);
+        self.event.successor = primary_name(healthy);
+        let victim = healthy.members.iter().find(|member| member.id == before.primary);
         self.event.rejoin = victim.map(|member| member.rejoin.clone()).unwrap_or_default();
-        self.event.phases_ms.extend(phases(whole, before.view.epoch));
-        let acks = self.record.acks_since(struck_ns.saturating_sub(u64::try_from(BEFORE.as_nanos()).unwrap_or(0)));
+        self.event.phases_ms.extend(phases(healthy, before.view.epoch));
+        let acks = self.record.acks_since(fault_ns.saturating_sub(u64::try_from(GAP_LOOKBACK.as_nanos()).unwrap_or(0)));
         let now = self.record.now_ns();
-        let gap = largest_gap(&acks, struck_ns, now);
+        let gap = largest_gap(&acks, fault_ns, now);
         self.event.gap_ms = gap.ms(now);
-        // The last appointment's: an earlier one may have been given up before anybody could write.
-        let last = whole.epoch.0.saturating_sub(1).max(before.view.epoch.0);
-        if let Some(changed_ns) = self.slice.after(last) {
-            let connected = self.arrivals.after(last).map(|at_ns| at_ns.saturating_sub(changed_ns) as f64 / 1e6);
+        // Measure the last promotion, because an earlier one may have been abandoned before any write.
+        let prior_epoch = healthy.epoch.0.saturating_sub(1).max(before.view.epoch.0);
+        if let Some(changed_ns) = self.slice.changed_after(prior_epoch) {
+            let connected = self.probe.reached_after(prior_epoch).map(|at_ns| at_ns.saturating_sub(changed_ns) as f64 / 1e6);
             self.event.phases_ms.extend(connected.map(|ms| ("connect".into(), ms)));
-            self.event.phases_ms.extend(arrival(&acks, struck_ns, changed_ns).map(|ms| ("arrive".into(), ms)));
+            self.event.phases_ms.extend(first_write_ms(&acks, fault_ns, changed_ns).map(|ms| ("arrive".into(), ms)));
         }
-        self.more_gaps = others(&acks, struck_ns, gap.from_ns);
+        self.other_gaps = other_gaps(&acks, fault_ns, gap.from_ns);
     }
 }
 
-/// Why the fault is not over yet, judged by the pods: a cluster looks whole before anybody has noticed the fault.
-fn not_yet(fault: Fault, before: &Before, pods: &[Pod]) -> Option<String> {
-    let made_anew = |old: &Pod| pods.iter().any(|pod| pod.name == old.name && pod.uid != old.uid);
+/// Describes an effect of the fault that the pods do not show yet. A cluster looks healthy until the fault is detected.
+fn pending_effect(fault: Fault, before: &Baseline, pods: &[Pod]) -> Option<String> {
+    let is_recreated = |old: &Pod| pods.iter().any(|pod| pod.name == old.name && pod.uid != old.uid);
     match fault {
         Fault::KillServer | Fault::KillAgent | Fault::ApiDown | Fault::ApiDownKill => None,
-        Fault::Grow | Fault::MoreMembers => None,
+        Fault::GrowVolumes | Fault::MoreMembers => None,
         Fault::KillContainer | Fault::UpgradeAgent | Fault::PowerOff => {
-            (!started_again(&before.pod, pods)).then(|| format!("no container of {} was started again", before.pod.name))
+            (!has_restarted(&before.pod, pods)).then(|| format!("no container of {} was started again", before.pod.name))
         }
         Fault::DeletePod | Fault::ForceDelete | Fault::LoseVolume | Fault::Drain | Fault::WebhookDown => {
-            (!made_anew(&before.pod)).then(|| format!("{} was not made anew", before.pod.name))
+            (!is_recreated(&before.pod)).then(|| format!("{} was not made anew", before.pod.name))
         }
         Fault::Scale => {
-            let first = |pod: &&Pod| pod.name.ends_with("-0");
-            let old = before.pods.iter().find(|pod| !first(pod) && !made_anew(pod));
+            let is_first = |pod: &&Pod| pod.name.ends_with("-0");
+            let old = before.pods.iter().find(|pod| !is_first(pod) && !is_recreated(pod));
             old.map(|pod| format!("{} was not made anew", pod.name))
         }
         Fault::PowerCut => {
-            let old = before.pods.iter().find(|pod| !started_again(pod, pods));
+            let old = before.pods.iter().find(|pod| !has_restarted(pod, pods));
             old.map(|pod| format!("no container of {} was started again", pod.name))
         }
         Fault::RollingUpdate
         | Fault::ChangeSettings
         | Fault::ChangeResources
         | Fault::NewVersion
-        | Fault::Window
+        | Fault::RestartWindow
         | Fault::Sleep => {
-            let old = before.pods.iter().find(|pod| !made_anew(pod));
+            let old = before.pods.iter().find(|pod| !is_recreated(pod));
             old.map(|pod| format!("{} was not made anew", pod.name))
         }
     }
 }
 
-/// The name of the primary's pod.
-fn primary_of(view: &ClusterView) -> String {
+fn primary_name(view: &ClusterView) -> String {
     let primary = view.members.iter().find(|member| Some(member.id) == view.primary);
     primary.map(|member| member.name.clone()).unwrap_or_default()
 }
 
-/// From the slice's change to the first write through the Service that was acknowledged by another server than before, ms.
-/// The watch may hear of the change after kube-proxy: then it took no time.
-fn arrival(acks: &[Ack], struck_ns: u64, changed_ns: u64) -> Option<f64> {
-    let before = acks.iter().rfind(|ack| ack.at_ns <= struck_ns)?.member;
-    let first = acks.iter().find(|ack| ack.at_ns > struck_ns && ack.member != before)?;
+/// Time from the EndpointSlice change to the first write that a different server acknowledged through the Service. It can be 0 if
+/// the watch learns of the change later than kube-proxy.
+fn first_write_ms(acks: &[Ack], fault_ns: u64, changed_ns: u64) -> Option<f64> {
+    let old_primary = acks.iter().rfind(|ack| ack.at_ns <= fault_ns)?.member;
+    let first = acks.iter().find(|ack| ack.at_ns > fault_ns && ack.member != old_primary)?;
     Some(first.at_ns.saturating_sub(changed_ns) as f64 / 1e6)
 }
 
-/// Times without an acknowledgement of at least 100 ms after the fault, but for the one that began at `longest_ns`.
-fn others(acks: &[Ack], struck_ns: u64, longest_ns: u64) -> Vec<(f64, f64)> {
+/// Write gaps of at least 100 ms after the fault, except the one that started at `longest_ns`.
+fn other_gaps(acks: &[Ack], fault_ns: u64, longest_ns: u64) -> Vec<(f64, f64)> {
     let ms = |from: u64, to: u64| to.saturating_sub(from) as f64 / 1e6;
-    let pairs = acks.windows(2).filter(|pair| pair[1].at_ns > struck_ns && pair[0].at_ns != longest_ns);
+    let pairs = acks.windows(2).filter(|pair| pair[1].at_ns > fault_ns && pair[0].at_ns != longest_ns);
     let pairs = pairs.filter(|pair| ms(pair[0].at_ns, pair[1].at_ns) >= 100.0);
-    pairs.map(|pair| (ms(struck_ns, pair[0].at_ns), ms(pair[0].at_ns, pair[1].at_ns))).collect()
+    pairs.map(|pair| (ms(fault_ns, pair[0].at_ns), ms(pair[0].at_ns, pair[1].at_ns))).collect()
 }
 
-/// Milliseconds of each phase of the appointments since `epoch`.
+/// Total milliseconds per phase of the promotions after `epoch`.
 fn phases(view: &ClusterView, epoch: Epoch) -> BTreeMap<String, f64> {
     let mut sum = BTreeMap::new();
     for (name, ms) in view.history.iter().filter(|entry| entry.epoch > epoch).flat_map(|entry| &entry.phases_ms) {
@@ -260,39 +253,39 @@ mod tests {
         Pod { name: name.into(), uid: uid.into(), restarts, ready: true, ..Pod::default() }
     }
 
-    fn before() -> Before {
+    fn baseline() -> Baseline {
         let pods = vec![pod("db-0", "a", 0), pod("db-1", "b", 1)];
-        Before { pod: pods[0].clone(), pods, view: ClusterView::default(), primary: MemberId(1) }
+        Baseline { pod: pods[0].clone(), pods, view: ClusterView::default(), primary: MemberId(1) }
     }
 
     #[test]
-    fn a_fault_is_not_over_before_its_pods_show_it() {
-        let untouched = before().pods;
+    fn fault_is_pending_until_pods_show_its_effect() {
+        let untouched = baseline().pods;
         for fault in Fault::ALL {
-            let over = matches!(fault, Fault::KillServer | Fault::KillAgent | Fault::ApiDown | Fault::ApiDownKill);
-            assert_eq!(not_yet(fault, &before(), &untouched).is_none(), over, "{fault}");
+            let is_done = matches!(fault, Fault::KillServer | Fault::KillAgent | Fault::ApiDown | Fault::ApiDownKill);
+            assert_eq!(pending_effect(fault, &baseline(), &untouched).is_none(), is_done, "{fault}");
         }
         let restarted = [pod("db-0", "a", 1), pod("db-1", "b", 1)];
-        assert_eq!(not_yet(Fault::UpgradeAgent, &before(), &restarted), None);
-        assert!(not_yet(Fault::DeletePod, &before(), &restarted).is_some());
+        assert_eq!(pending_effect(Fault::UpgradeAgent, &baseline(), &restarted), None);
+        assert!(pending_effect(Fault::DeletePod, &baseline(), &restarted).is_some());
         let one_new = [pod("db-0", "c", 0), pod("db-1", "b", 1)];
-        assert_eq!(not_yet(Fault::DeletePod, &before(), &one_new), None);
-        assert!(not_yet(Fault::RollingUpdate, &before(), &one_new).is_some_and(|reason| reason.starts_with("db-1")));
+        assert_eq!(pending_effect(Fault::DeletePod, &baseline(), &one_new), None);
+        assert!(pending_effect(Fault::RollingUpdate, &baseline(), &one_new).is_some_and(|reason| reason.starts_with("db-1")));
     }
 
     #[test]
-    fn a_write_arrives_when_another_server_acknowledges_one_after_the_slice_changed() {
+    fn first_write_is_timed_from_slice_change_to_new_primary_ack() {
         let ack = |ms: u64, member: u64| Ack { at_ns: ms * 1_000_000, member, writer: 0 };
         let acks = [ack(0, 1), ack(10, 1), ack(12, 1), ack(150, 2), ack(152, 2)];
-        assert_eq!(arrival(&acks, 11_000_000, 120_000_000), Some(30.0));
-        assert_eq!(arrival(&acks, 11_000_000, 160_000_000), Some(0.0));
-        assert_eq!(arrival(&acks[..3], 11_000_000, 120_000_000), None);
+        assert_eq!(first_write_ms(&acks, 11_000_000, 120_000_000), Some(30.0));
+        assert_eq!(first_write_ms(&acks, 11_000_000, 160_000_000), Some(0.0));
+        assert_eq!(first_write_ms(&acks[..3], 11_000_000, 120_000_000), None);
     }
 
     #[test]
-    fn a_second_gap_is_told_besides_the_longest() {
+    fn other_gaps_exclude_the_longest() {
         let ack = |ms: u64| Ack { at_ns: ms * 1_000_000, member: 1, writer: 0 };
         let acks = [ack(0), ack(150), ack(152), ack(400), ack(402), ack(2402), ack(2600)];
-        assert_eq!(others(&acks, 151_000_000, 402_000_000), [(1.0, 248.0), (2251.0, 198.0)]);
+        assert_eq!(other_gaps(&acks, 151_000_000, 402_000_000), [(1.0, 248.0), (2251.0, 198.0)]);
     }
 }

@@ -1,11 +1,10 @@
-//! One attempt as one line: `id writer sent ended outcome member token`, member 0 for none.
+//! The line format of an attempt: `id writer sent ended outcome member token`. Member 0 means none.
 
 use std::fmt;
 use std::str::FromStr;
 
 use super::{Attempt, Outcome, Server};
 
-/// The line is none of an ack record.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("malformed line '{0}'")]
 pub struct MalformedLine(String);
@@ -31,23 +30,23 @@ impl FromStr for Attempt {
 }
 
 fn parse(line: &str) -> Option<Attempt> {
-    let mut words = line.split(' ');
+    let mut fields = line.split(' ');
     let attempt = Attempt {
-        id: words.next()?.parse().ok()?,
-        writer: words.next()?.parse().ok()?,
-        sent_ns: words.next()?.parse().ok()?,
-        ended_ns: words.next()?.parse().ok()?,
-        outcome: match words.next()? {
+        id: fields.next()?.parse().ok()?,
+        writer: fields.next()?.parse().ok()?,
+        sent_ns: fields.next()?.parse().ok()?,
+        ended_ns: fields.next()?.parse().ok()?,
+        outcome: match fields.next()? {
             "A" => Outcome::Acked,
             "F" => Outcome::Failed,
             "U" => Outcome::Unknown,
             _ => return None,
         },
         server: {
-            let member = words.next()?.parse().ok()?;
-            let token = words.next()?.parse().ok()?;
+            let member = fields.next()?.parse().ok()?;
+            let token = fields.next()?.parse().ok()?;
             (member != 0).then_some(Server { member, token })
         },
     };
-    words.next().is_none().then_some(attempt)
+    fields.next().is_none().then_some(attempt)
 }

@@ -1,4 +1,4 @@
-//! On what machine, with what versions and settings a run was made: a figure without them says nothing.
+//! The machine, versions and settings of a run, which are needed to interpret its measurements.
 
 use std::fs;
 
@@ -8,51 +8,43 @@ use serde::{Deserialize, Serialize};
 
 use crate::workload::Load;
 
-/// The conditions of a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Conditions {
     /// Version of Regent.
     pub regent: String,
-    /// `debug` or `release`: of the program that measured.
+    /// Build profile of the measuring binary: `debug` or `release`.
     pub build: String,
-    /// Version of the database server, as it says.
+    /// The version that the database server reports.
     pub server: String,
     /// `default` or `fast`.
     pub profile: String,
-    /// Lease, ms.
     pub lease_ms: u64,
     /// `sync`, `strict`, `async`.
     pub durability: String,
-    /// Members.
     pub members: usize,
-    /// How the members are kept apart.
+    /// Network isolation between members.
     pub isolation: String,
-    /// Writers.
     pub writers: u32,
-    /// Time between two writes of one writer, ms; 0: without pause.
+    /// Interval between two writes of one writer. 0 means no pause.
     pub spacing_ms: f64,
     /// Processor model.
     pub cpu: String,
-    /// How many of them.
     pub cores: usize,
     /// Memory, MiB.
     pub memory_mb: u64,
-    /// Kernel.
     pub kernel: String,
-    /// Load average of the last minute when the run began: others were at work too.
+    /// The one-minute load average at the start of the run, which shows other work on the machine.
     pub load_before: f64,
-    /// Seed of the run.
     pub seed: u64,
-    /// When it began, UTC.
-    pub began: String,
+    /// Start time in UTC.
+    #[serde(rename = "began")]
+    pub started_at: String,
 }
 
-// === impl Conditions ===
-
 impl Conditions {
-    /// What this machine tells; the rest is for the caller to fill in.
+    /// Reads this machine's properties. The caller fills in the rest.
     #[must_use]
-    pub fn here() -> Self {
+    pub fn detect() -> Self {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let field = |text: &str, name: &str| {
             let line = text.lines().find(|line| line.starts_with(name))?;
@@ -67,14 +59,14 @@ impl Conditions {
             memory_mb: kilobytes.unwrap_or_default() / 1024,
             kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
             load_before: read("/proc/loadavg").split(' ').next().and_then(|text| text.parse().ok()).unwrap_or_default(),
-            began: jiff::Timestamp::now().to_string(),
+            started_at: jiff::Timestamp::now().to_string(),
             ..Self::default()
         }
     }
 
-    /// With the settings and the load of a run.
+    /// Adds the settings, load and seed of a run.
     #[must_use]
-    pub fn with(mut self, settings: &Settings, load: Load, seed: u64) -> Self {
+    pub fn with_run(mut self, settings: &Settings, load: Load, seed: u64) -> Self {
         self.profile = match settings.lease_ms {
             _ if settings.stall_tolerance_ms == DEFAULT_STALL_TOLERANCE_MS => "default".to_owned(),
             3000 => "classic".to_owned(),
@@ -89,9 +81,9 @@ impl Conditions {
         self
     }
 
-    /// One line for people.
+    /// A one-line description.
     #[must_use]
-    pub fn line(&self) -> String {
+    pub fn summary(&self) -> String {
         let Self { server, profile, durability, cores, cpu, kernel, writers, spacing_ms, build, load_before, seed, .. } = self;
         format!(
             "{server} · {profile} profile, {durability} · {writers} writer(s), one write each {spacing_ms} ms · \
@@ -106,7 +98,7 @@ mod tests {
 
     #[test]
     fn this_machine_has_cores_memory_and_a_kernel() {
-        let here = Conditions::here();
-        assert!(here.cores > 0 && here.memory_mb > 0 && !here.kernel.is_empty(), "{here:?}");
+        let conditions = Conditions::detect();
+        assert!(conditions.cores > 0 && conditions.memory_mb > 0 && !conditions.kernel.is_empty(), "{conditions:?}");
     }
 }

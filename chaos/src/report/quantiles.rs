@@ -2,26 +2,19 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Quantiles of some measurements, milliseconds.
+/// Quantiles of durations in milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Quantiles {
-    /// Half of them took no longer.
     pub p50: f64,
-    /// 95 of 100 took no longer.
     pub p95: f64,
-    /// 99 of 100 took no longer.
     pub p99: f64,
-    /// The longest.
     pub max: f64,
-    /// The shortest.
     pub min: f64,
-    /// How many.
+    /// Number of samples.
     pub n: usize,
-    /// All of them, in the order in which they were measured.
+    /// In the order of measurement.
     pub samples: Vec<f64>,
 }
-
-// === impl Quantiles ===
 
 impl Quantiles {
     /// Adds a measurement.
@@ -58,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn one_value_is_all_of_them_and_none_is_zero() {
+    fn quantiles_are_zero_when_empty_and_equal_for_one_sample() {
         let mut quantiles = Quantiles::default();
         assert_eq!((quantiles.p50, quantiles.n), (0.0, 0));
         quantiles.add(7.5);

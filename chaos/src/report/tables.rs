@@ -15,9 +15,9 @@ pub fn events_table(events: &[EventReport]) -> Table {
             Cell::new(&event.kind),
             Cell::new(&event.member),
             Cell::new(&event.successor),
-            number(event.gap_ms),
+            ms_cell(event.gap_ms),
             Cell::new(phases.join(", ")),
-            event.healthy_again_ms.map_or_else(|| Cell::new("-").set_alignment(CellAlignment::Right), number),
+            event.healthy_again_ms.map_or_else(|| Cell::new("-").set_alignment(CellAlignment::Right), ms_cell),
             Cell::new(&event.rejoin),
             Cell::new(&event.verdict),
         ]);
@@ -25,14 +25,14 @@ pub fn events_table(events: &[EventReport]) -> Table {
     table
 }
 
-/// The figures of a whole run: gaps by kind, then what was lost.
+/// Quantiles of the write gaps, by fault kind and overall.
 #[must_use]
 pub fn summary_table(report: &Report) -> Table {
     let mut table = table(&["gap without an acknowledgement, ms", "n", "min", "p50", "p95", "p99", "max"]);
     let all = [("all".to_owned(), report.gap_ms.clone())];
     for (kind, gaps) in report.gap_ms_by_kind.iter().map(|(kind, gaps)| (kind.clone(), gaps.clone())).chain(all) {
         let mut row = vec![Cell::new(kind), Cell::new(gaps.n).set_alignment(CellAlignment::Right)];
-        row.extend([gaps.min, gaps.p50, gaps.p95, gaps.p99, gaps.max].map(number));
+        row.extend([gaps.min, gaps.p50, gaps.p95, gaps.p99, gaps.max].map(ms_cell));
         table.add_row(row);
     }
     table
@@ -44,13 +44,13 @@ fn table(header: &[&str]) -> Table {
     table
 }
 
-fn number(ms: f64) -> Cell {
+fn ms_cell(ms: f64) -> Cell {
     let text = if ms < 10.0 { format!("{ms:.1}") } else { format!("{ms:.0}") };
     Cell::new(text).set_alignment(CellAlignment::Right)
 }
 
 impl Report {
-    /// What was found, in one line.
+    /// The verdict and totals in one line.
     #[must_use]
     pub fn summary(&self) -> String {
         if self.passed() { format!("passed: {}", self.totals()) } else { self.verdict().to_string() }

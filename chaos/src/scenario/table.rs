@@ -64,9 +64,7 @@ pub enum Need {
 /// A row on one engine: the unit that is scheduled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Case<'a> {
-    /// The variant.
     pub row: &'a Row,
-    /// The engine.
     pub engine: EngineKind,
 }
 
@@ -76,9 +74,6 @@ fn all_engines() -> Vec<EngineKind> {
 
 impl Table {
     /// Reads a table from a YAML file.
-    ///
-    /// # Errors
-    /// If the file is missing or invalid.
     pub fn read(path: &Path) -> Result<Self> {
         let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
         serde_saphyr::from_str(&text).with_context(|| format!("parse {}", path.display()))

@@ -1,4 +1,4 @@
-//! Orders to a cluster, as an operator gives them: over the API, with the token.
+//! Operator commands, sent to a cluster's API with the token.
 
 use std::time::Duration;
 
@@ -13,87 +13,70 @@ use tokio::time::{Instant, timeout};
 use crate::cluster::{Cluster, Member};
 use crate::http;
 
-/// For the order to be taken; the switchover itself takes its own time.
-const DEADLINE: Duration = Duration::from_secs(10);
-/// Largest answer that is read, bytes.
-const ANSWER_MAX: usize = 64 << 10;
+/// Time for a request to be accepted. The switchover itself may take longer.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_REPLY_BYTES: usize = 64 << 10;
 /// The default of `regentctl switchover --wait`.
-const CATCH_UP: Duration = Duration::from_secs(60);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A refusal with `"retry": true`.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct NotReady(serde_json::Value);
 
-/// Asks for a switchover, of any agent that answers. Like `regentctl`, it waits for replicas to catch up.
-///
-/// # Errors
-/// If none takes the order; with its words.
+/// Requests a switchover from any reachable agent. Like `regentctl`, it waits for replicas to catch up.
 pub async fn switch_over(cluster: &Cluster, to: Option<MemberId>) -> Result<()> {
     let body = serde_json::json!({ "to": to.map(|id| id.to_string()) }).to_string();
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
-        match order(cluster, Method::POST, "/switchover", &body).await {
-            Err(error) if error.is::<NotReady>() && began.elapsed() < CATCH_UP => {}
-            answer => return answer,
+        match send_to_any(cluster, Method::POST, "/switchover", &body).await {
+            Err(error) if error.is::<NotReady>() && started.elapsed() < CATCH_UP_TIMEOUT => {}
+            result => return result,
         }
     }
 }
 
-/// Has the most advanced replica appointed, whatever it lacks.
-///
-/// # Errors
-/// If no agent takes the order; with its words.
+/// Promotes the most advanced replica, even if that loses data.
 pub async fn force_failover(cluster: &Cluster) -> Result<()> {
-    order(cluster, Method::POST, "/failover", r#"{"allow_data_loss":true}"#).await
+    send_to_any(cluster, Method::POST, "/failover", r#"{"allow_data_loss":true}"#).await
 }
 
-/// Has a member go on without the others, which are lost for good.
-///
-/// # Errors
-/// If its agent does not take the order; with its words.
-pub async fn recover(cluster: &Cluster, left: MemberId, lost: &[MemberId]) -> Result<()> {
+/// Recovers from quorum loss: `survivor` continues without the permanently `lost` members.
+pub async fn recover(cluster: &Cluster, survivor: MemberId, lost: &[MemberId]) -> Result<()> {
     let names = lost.iter().map(ToString::to_string).collect::<Vec<_>>();
-    let body = serde_json::json!({ "member": left.to_string(), "lost": names });
-    order(cluster, Method::POST, "/recover", &body.to_string()).await
+    let body = serde_json::json!({ "member": survivor.to_string(), "lost": names });
+    send_to_any(cluster, Method::POST, "/recover", &body.to_string()).await
 }
 
-/// Has a member taken out of the cluster, whatever that makes the cluster tolerate.
-///
-/// # Errors
-/// If no agent takes the order; with its words.
+/// Removes a member, even if that reduces the cluster's fault tolerance.
 pub async fn remove(cluster: &Cluster, id: MemberId) -> Result<()> {
-    order(cluster, Method::DELETE, &format!("/members/{}?force=true", id.0), "").await
+    send_to_any(cluster, Method::DELETE, &format!("/members/{}?force=true", id.0), "").await
 }
 
-/// Has a replica compare itself with its primary now.
-///
-/// # Errors
-/// If no agent takes the order; with its words.
-pub async fn compare(cluster: &Cluster, id: MemberId) -> Result<()> {
-    order(cluster, Method::POST, "/verify", &serde_json::json!({ "member": id.to_string() }).to_string()).await
+/// Makes a replica verify its data against the primary now.
+pub async fn verify_replica(cluster: &Cluster, id: MemberId) -> Result<()> {
+    send_to_any(cluster, Method::POST, "/verify", &serde_json::json!({ "member": id.to_string() }).to_string()).await
 }
 
 /// Changes settings of the cluster, given as JSON.
-///
-/// # Errors
-/// If no agent takes the order; with its words.
 pub async fn change_settings(cluster: &Cluster, settings: &str) -> Result<()> {
-    order(cluster, Method::PATCH, "/config", settings).await
+    send_to_any(cluster, Method::PATCH, "/config", settings).await
 }
 
-async fn order(cluster: &Cluster, method: Method, path: &str, body: &str) -> Result<()> {
+async fn send_to_any(cluster: &Cluster, method: Method, path: &str, body: &str) -> Result<()> {
     let token = std::fs::read_to_string(cluster.token_file()).context("read the API's token")?;
-    let mut last = anyhow!("the cluster has no members");
+    let mut last_error = anyhow!("the cluster has no members");
     for member in cluster.members() {
-        match timeout(DEADLINE, send(member, method.clone(), path, token.trim(), body)).await {
+        match timeout(REQUEST_TIMEOUT, send(member, method.clone(), path, token.trim(), body)).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(error)) if error.is::<NotReady>() => return Err(error),
-            Ok(Err(error)) => last = error.context(member.name.clone()),
-            Err(late) => last = anyhow!(late).context(format!("{}: no answer within {DEADLINE:?}", member.name)),
+            Ok(Err(error)) => last_error = error.context(member.name.clone()),
+            Err(elapsed) => {
+                last_error = anyhow!(elapsed).context(format!("{}: no answer within {REQUEST_TIMEOUT:?}", member.name))
+            }
         }
     }
-    Err(last.context(format!("no agent took the order {path}")))
+    Err(last_error.context(format!("no agent took the order {path}")))
 }
 
 async fn send(member: &Member, method: Method, path: &str, token: &str, body: &str) -> Result<()> {
@@ -105,9 +88,9 @@ async fn send(member: &Member, method: Method, path: &str, token: &str, body: &s
         .header("authorization", format!("Bearer {token}"))
         .header("content-type", "application/json")
         .body(Full::new(Bytes::from(body.to_owned())))?;
-    let answer = http::exchange(stream, request, ANSWER_MAX).await?;
-    match serde_json::from_slice::<serde_json::Value>(&answer.body) {
+    let reply = http::exchange(stream, request, MAX_REPLY_BYTES).await?;
+    match serde_json::from_slice::<serde_json::Value>(&reply.body) {
         Ok(body) if body["retry"] == true => Err(NotReady(body).into()),
-        _ => answer.done().map(drop),
+        _ => reply.ok_text().map(drop),
     }
 }

@@ -1,11 +1,11 @@
-//! Modes that may lose acknowledged writes: the loss must be within what the cluster says of it.
+//! Modes that may lose acknowledged writes: the loss must not exceed what the cluster reports.
 
 use anyhow::Result;
 
 use super::Round;
 use super::processes;
 
-/// The loss of a pod while commits wait for nobody: the lease is waited out; what is lost is reported.
+/// A pod is lost in `async` mode. The failover waits for the lease to expire and reports the data loss.
 pub(super) async fn async_member_killed(round: &mut Round<'_>) -> Result<()> {
     processes::member_killed(round).await
 }

@@ -9,64 +9,64 @@ use super::Round;
 use crate::ensure_in_time;
 use crate::workload::Load;
 
-/// The member that was appointed dies before it serves: the third takes over, or it comes back.
-pub(super) async fn appointed_killed(round: &mut Round<'_>) -> Result<()> {
+/// The member being promoted dies before it serves. Either the third member is promoted, or the killed one returns.
+pub(super) async fn candidate_killed(round: &mut Round<'_>) -> Result<()> {
     let primary = round.primary()?;
     let killed = round.cluster.kill_server(primary)?;
-    round.struck(primary, killed.at);
-    let deadline = Instant::now() + round.cluster.patience();
-    let appointed = loop {
+    round.mark_fault(primary, killed.at);
+    let deadline = Instant::now() + round.cluster.failover_timeout();
+    let candidate = loop {
         // The third member may be the only one that answers soon: any agent will do.
         if let Ok(view) = round.cluster.view().await
             && view.epoch > round.before.epoch
-            && let Some(appointed) = view.primary
+            && let Some(candidate) = view.primary
         {
-            break appointed;
+            break candidate;
         }
         ensure_in_time!(Instant::now() < deadline, "nobody was appointed after the primary's server was killed");
         sleep(Duration::from_millis(1)).await;
     };
-    // A promotion takes some 20 ms, and it tidies up afterwards.
-    sleep(round.moment(Duration::from_millis(40))).await;
-    round.cluster.kill_member(appointed, Duration::from_secs(1))?;
-    round.counts = false;
-    round.writes_go_on(round.cluster.patience()).await.map(drop)
+    // A promotion takes about 20 ms, followed by cleanup.
+    sleep(round.random_delay(Duration::from_millis(40))).await;
+    round.cluster.kill_member(candidate, Duration::from_secs(1))?;
+    round.gap_counts = false;
+    round.wait_for_write(round.cluster.failover_timeout()).await.map(drop)
 }
 
-/// The new primary is lost for good while the old one comes back, which may have written more than anybody acknowledged: it counts
-/// in the sync set still, and must not be in the way.
+/// The new primary is lost permanently while the former one rejoins. The former one may have unacknowledged writes and is still
+/// in the sync set, but must not block the failover.
 pub(super) async fn successor_lost(round: &mut Round<'_>) -> Result<()> {
-    round.load(Load::saturated())?;
+    round.add_load(Load::saturated())?;
     let primary = round.primary()?;
     let killed = round.cluster.kill_server(primary)?;
-    round.struck(primary, killed.at);
-    let served = round.successor(primary).await?;
+    round.mark_fault(primary, killed.at);
+    let served = round.wait_failover(primary).await?;
     let successor = served.primary.context("find the successor")?;
-    round.restarted(primary, &killed).await?;
-    // It may be found out meanwhile.
-    sleep(round.moment(Duration::from_secs(5))).await;
+    round.wait_restarted(primary, &killed).await?;
+    // Its divergence may be detected meanwhile.
+    sleep(round.random_delay(Duration::from_secs(5))).await;
     round.cluster.stop_member(successor)?;
-    round.counts = false;
-    // An answer that is still on its way would pass for a write after the fault.
-    let wrote = match round.cluster.wait_served_after(served.epoch, round.cluster.patience()).await {
-        Ok(_) => round.writes_go_on(round.cluster.patience()).await,
+    round.gap_counts = false;
+    // Wait for the next epoch first: a reply still in flight would look like a write after the fault.
+    let resumed = match round.cluster.wait_served_after(served.epoch, round.cluster.failover_timeout()).await {
+        Ok(_) => round.wait_for_write(round.cluster.failover_timeout()).await,
         Err(error) => Err(error),
     };
     round.cluster.start_member(successor)?;
     // Replicas that apply more slowly than eight writers write would not join the sync set for a minute.
-    round.unload().await?;
-    wrote.map(drop)
+    round.stop_load().await?;
+    resumed.map(drop)
 }
 
-/// The coordinator dies at a random instant of the failover: the next one carries it on.
+/// The coordinator dies at a random point of the failover. The next coordinator completes it.
 pub(super) async fn coordinator_killed(round: &mut Round<'_>) -> Result<()> {
     let primary = round.primary()?;
     let coordinator = round.coordinator().await?;
     let killed = round.cluster.kill_server(primary)?;
-    round.struck(primary, killed.at);
-    sleep(round.moment(Duration::from_millis(40))).await;
+    round.mark_fault(primary, killed.at);
+    sleep(round.random_delay(Duration::from_millis(40))).await;
     round.cluster.kill_agent(coordinator)?;
-    round.counts = false;
-    round.cluster.wait_served_after(round.before.epoch, round.cluster.patience()).await?;
-    round.writes_go_on(Duration::from_secs(10)).await.map(drop)
+    round.gap_counts = false;
+    round.cluster.wait_served_after(round.before.epoch, round.cluster.failover_timeout()).await?;
+    round.wait_for_write(Duration::from_secs(10)).await.map(drop)
 }

@@ -1,4 +1,4 @@
-//! Cut networks.
+//! Network partitions.
 
 use std::time::{Duration, Instant};
 
@@ -7,30 +7,30 @@ use tokio::time::sleep;
 
 use super::Round;
 
-/// The primary is cut from all members, but clients still reach it: it must stop by itself, and its router refuse.
+/// The primary is partitioned from all members but not from clients. It must fence itself, and its router must refuse clients.
 pub(super) async fn primary_isolated(round: &mut Round<'_>) -> Result<()> {
     let primary = round.primary()?;
     let at = Instant::now();
     round.cluster.isolate(primary, false)?;
-    round.struck(primary, at);
-    let successor = round.successor(primary).await;
-    // Until it has fenced itself: what the old primary still acknowledged by then, the oracle sees.
+    round.mark_fault(primary, at);
+    let successor = round.wait_failover(primary).await;
+    // Wait until the old primary has fenced itself. The oracle sees whatever it acknowledged until then.
     sleep(round.cluster.settings().quorum_timeout()).await;
     round.cluster.heal()?;
     successor.map(drop)
 }
 
-/// Only the databases' ports are cut: agents go on talking. Commits wait until the cluster has degraded or moved; either is
-/// allowed, silence is not.
-pub(super) async fn databases_cut(round: &mut Round<'_>) -> Result<()> {
+/// Only the database ports are blocked; agents stay connected. Writes must resume, either in the degraded state or on a new
+/// primary.
+pub(super) async fn databases_partitioned(round: &mut Round<'_>) -> Result<()> {
     let (primary, replicas) = (round.primary()?, round.replicas()?);
     let at = Instant::now();
     round.cluster.partition_databases(&[primary], &replicas)?;
-    round.struck(primary, at);
-    round.counts = false;
-    // Receivers notice a dead connection by their own time-outs only; the primary after `degrade_after`.
+    round.mark_fault(primary, at);
+    round.gap_counts = false;
+    // Replicas notice a dead connection only by their own timeouts, and the primary after `degrade_after`.
     sleep(Duration::from_millis(500)).await;
-    let wrote = round.writes_go_on(Duration::from_secs(30)).await;
+    let resumed = round.wait_for_write(Duration::from_secs(30)).await;
     round.cluster.heal()?;
-    wrote.map(drop)
+    resumed.map(drop)
 }

@@ -1,4 +1,4 @@
-//! Power cuts, of machines whose replicas acknowledge from memory: what was not synced is gone.
+//! Power cuts while replicas acknowledge from memory: data that was not synced to disk is lost.
 
 use std::time::{Duration, Instant};
 
@@ -7,74 +7,74 @@ use regent_core::MemberId;
 use tokio::time::sleep;
 
 use super::Round;
-use crate::cluster::Part;
+use crate::cluster::Component;
 
-/// For writes to come back when the machine that knows them all has started.
-const BACK: Duration = Duration::from_secs(90);
+/// Time for writes to resume after the machine that has all of them has started.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// One replica: writes go on by the other, and it comes back without a copy.
+/// One replica loses power. The other keeps acknowledging, and the first rejoins without a reclone.
 pub(super) async fn replica(round: &mut Round<'_>) -> Result<()> {
     let replicas = round.replicas()?;
-    let replica = round.any(&replicas)?;
-    cut(round, &[replica])?;
-    round.writes_go_on(Duration::from_secs(20)).await?;
+    let replica = round.pick(&replicas)?;
+    cut_power(round, &[replica])?;
+    round.wait_for_write(Duration::from_secs(20)).await?;
     start(round, &[replica])
 }
 
-/// The primary and a replica: what only these two had is on the primary's disk.
+/// The primary and a replica lose power. Writes that only these two had survive on the primary's disk.
 pub(super) async fn primary_and_replica(round: &mut Round<'_>) -> Result<()> {
     let (primary, replicas) = (round.primary()?, round.replicas()?);
-    let replica = round.any(&replicas)?;
-    cut(round, &[primary, replica])?;
-    round.counts = false;
-    // The replica first: it must not be believed.
+    let replica = round.pick(&replicas)?;
+    cut_power(round, &[primary, replica])?;
+    round.gap_counts = false;
+    // Start the replica first: its position must not be trusted.
     start(round, &[replica])?;
     sleep(Duration::from_secs(2)).await;
     start(round, &[primary])?;
-    round.writes_go_on(BACK).await.map(drop)
+    round.wait_for_write(RECOVERY_TIMEOUT).await.map(drop)
 }
 
-/// All machines.
+/// All machines lose power.
 pub(super) async fn all(round: &mut Round<'_>) -> Result<()> {
     let all: Vec<MemberId> = round.cluster.members().iter().map(|member| member.id).collect();
-    cut(round, &all)?;
-    round.counts = false;
+    cut_power(round, &all)?;
+    round.gap_counts = false;
     start(round, &all)?;
-    round.writes_go_on(BACK).await.map(drop)
+    round.wait_for_write(RECOVERY_TIMEOUT).await.map(drop)
 }
 
-/// One replica stands still, so that the other alone acknowledges; that one loses its memory, and the primary is gone. Nobody may take
-/// over until the primary is back: both replicas lack what clients were told.
+/// One replica is suspended, so only the other acknowledges. That one loses power, and the primary stops. Both replicas then lack
+/// acknowledged writes, so neither may be promoted until the primary is back.
 pub(super) async fn only_copy(round: &mut Round<'_>) -> Result<()> {
     let (primary, replicas) = (round.primary()?, round.replicas()?);
-    let alone = round.any(&replicas)?;
-    let others: Vec<MemberId> = replicas.into_iter().filter(|id| *id != alone).collect();
+    let acking = round.pick(&replicas)?;
+    let others: Vec<MemberId> = replicas.into_iter().filter(|id| *id != acking).collect();
     for other in &others {
-        round.cluster.freeze(*other, Part::Server)?;
+        round.cluster.freeze(*other, Component::Server)?;
     }
     sleep(Duration::from_millis(700)).await;
-    // What it answered before its cut would count, and rightly so.
-    round.cluster.freeze(alone, Part::Agent)?;
-    // Before it gives up waiting for replicas, and writes alone.
+    // Suspend its agent: a position that it reported before the power cut would rightly count.
+    round.cluster.freeze(acking, Component::Agent)?;
+    // Stop the primary before it degrades and commits without replicas.
     round.cluster.stop_member(primary)?;
-    cut(round, &[alone])?;
-    round.counts = false;
+    cut_power(round, &[acking])?;
+    round.gap_counts = false;
     for other in &others {
-        round.cluster.thaw(*other, Part::Server)?;
+        round.cluster.thaw(*other, Component::Server)?;
     }
-    start(round, &[alone])?;
-    // A server, a lease and a failover take less.
+    start(round, &[acking])?;
+    // Longer than a server start, a lease and a failover take.
     sleep(Duration::from_secs(5)).await;
-    let silent = round.silence(Duration::from_secs(3)).await;
+    let no_writes = round.ensure_no_writes(Duration::from_secs(3)).await;
     start(round, &[primary])?;
-    silent?;
-    round.writes_go_on(BACK).await.map(drop)
+    no_writes?;
+    round.wait_for_write(RECOVERY_TIMEOUT).await.map(drop)
 }
 
-fn cut(round: &mut Round<'_>, members: &[MemberId]) -> Result<()> {
+fn cut_power(round: &mut Round<'_>, members: &[MemberId]) -> Result<()> {
     let at = Instant::now();
     round.cluster.cut_power(members)?;
-    round.struck(members[0], at);
+    round.mark_fault(members[0], at);
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Too few members: the sync set shrinks, the majority is gone, everything is gone.
+//! Loss of members: a shrinking sync set, quorum loss, and a total outage.
 
 use std::time::Duration;
 
@@ -9,92 +9,93 @@ use tokio::time::sleep;
 
 use super::Round;
 
-/// For a replica to receive and apply what it missed in some seconds.
-const CAUGHT_UP: Duration = Duration::from_secs(60);
+/// Time for a replica to receive and apply a few seconds of missed writes.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One replica is long gone and out of the sync set; then the primary dies: only the other replica has everything.
+/// One replica is evicted from the sync set, and then the primary dies. Only the other replica has all writes.
 pub(super) async fn evicted_then_killed(round: &mut Round<'_>) -> Result<()> {
     let (primary, replicas) = (round.primary()?, round.replicas()?);
-    let gone = round.any(&replicas)?;
-    round.cluster.stop_member(gone)?;
-    leaves(round, gone).await?;
-    round.writes_go_on(Duration::from_secs(20)).await?;
+    let stopped = round.pick(&replicas)?;
+    round.cluster.stop_member(stopped)?;
+    wait_evicted(round, stopped).await?;
+    round.wait_for_write(Duration::from_secs(20)).await?;
     let killed = round.cluster.kill_server(primary)?;
-    round.struck(primary, killed.at);
-    let view = round.cluster.wait_served_after(round.before.epoch, round.cluster.patience()).await;
-    let wrote = round.writes_go_on(Duration::from_secs(10)).await;
-    round.cluster.start_member(gone)?;
-    ensure!(view?.primary != Some(gone), "{gone} was appointed, which lacks what was written without it");
-    wrote.map(drop)
+    round.mark_fault(primary, killed.at);
+    let view = round.cluster.wait_served_after(round.before.epoch, round.cluster.failover_timeout()).await;
+    let resumed = round.wait_for_write(Duration::from_secs(10)).await;
+    round.cluster.start_member(stopped)?;
+    ensure!(view?.primary != Some(stopped), "{stopped} was appointed, which lacks what was written without it");
+    resumed.map(drop)
 }
 
-/// One replica was away for long and is back; the primary dies as soon as all looks well: no write waits for what that one missed.
+/// An evicted replica rejoins, and the primary dies as soon as the cluster is healthy. No write may wait for that replica's
+/// backlog.
 pub(super) async fn returned_then_killed(round: &mut Round<'_>) -> Result<()> {
     let (primary, replicas) = (round.primary()?, round.replicas()?);
-    let back = round.any(&replicas)?;
-    round.cluster.stop_member(back)?;
-    let evicted = leaves(round, back).await;
-    round.cluster.start_member(back)?;
+    let replica = round.pick(&replicas)?;
+    round.cluster.stop_member(replica)?;
+    let evicted = wait_evicted(round, replica).await;
+    round.cluster.start_member(replica)?;
     evicted?;
-    round.cluster.wait_healthy(CAUGHT_UP).await?;
+    round.cluster.wait_healthy(CATCH_UP_TIMEOUT).await?;
     let killed = round.cluster.kill_server(primary)?;
-    round.struck(primary, killed.at);
-    round.successor(primary).await.map(drop)
+    round.mark_fault(primary, killed.at);
+    round.wait_failover(primary).await.map(drop)
 }
 
-/// Waits until a member that is away has left the sync set.
-async fn leaves(round: &Round<'_>, gone: MemberId) -> Result<()> {
-    let patience = Duration::from_millis(round.cluster.settings().sync.evict_after_ms) + Duration::from_secs(10);
-    let what = format!("{gone} to leave the sync set");
-    round.cluster.wait_until(&what, patience, |view| !view.sync.members.contains(&gone)).await.map(drop)
+/// Waits until a stopped member has left the sync set.
+async fn wait_evicted(round: &Round<'_>, stopped: MemberId) -> Result<()> {
+    let timeout = Duration::from_millis(round.cluster.settings().sync.evict_after_ms) + Duration::from_secs(10);
+    let what = format!("{stopped} to leave the sync set");
+    round.cluster.wait_until(&what, timeout, |view| !view.sync.members.contains(&stopped)).await.map(drop)
 }
 
-/// All replicas' servers are down while their agents live: the primary goes on alone after it has said so, and the sync set
-/// is rebuilt when they are back.
+/// All replica servers are down, but their agents run. The primary announces the degraded state and commits without replicas. The
+/// sync set is rebuilt when they return.
 pub(super) async fn degraded_and_back(round: &mut Round<'_>) -> Result<()> {
     let (primary, replicas) = (round.primary()?, round.replicas()?);
     let at = std::time::Instant::now();
     let loops = replicas.iter().map(|id| round.cluster.crash_loop(*id)).collect::<Result<Vec<_>>>()?;
-    round.struck(primary, at);
-    round.counts = false;
-    let patience = Duration::from_millis(round.cluster.settings().sync.degrade_after_ms) + Duration::from_secs(10);
-    let degraded = round.cluster.wait_until("Degraded", patience, |view| view.sync.mode == SyncMode::Degraded).await;
-    let alone = round.writes_go_on(Duration::from_secs(20)).await;
+    round.mark_fault(primary, at);
+    round.gap_counts = false;
+    let timeout = Duration::from_millis(round.cluster.settings().sync.degrade_after_ms) + Duration::from_secs(10);
+    let degraded = round.cluster.wait_until("Degraded", timeout, |view| view.sync.mode == SyncMode::Degraded).await;
+    let resumed = round.wait_for_write(Duration::from_secs(20)).await;
     drop(loops);
     degraded?;
-    alone?;
-    round.unchanged().await?;
-    let again = |view: &regent_core::view::ClusterView| view.sync.mode == SyncMode::Sync && !view.sync.members.is_empty();
-    round.cluster.wait_until("Sync again", Duration::from_secs(45), again).await.map(drop)
+    resumed?;
+    round.ensure_same_primary().await?;
+    let is_sync = |view: &regent_core::view::ClusterView| view.sync.mode == SyncMode::Sync && !view.sync.members.is_empty();
+    round.cluster.wait_until("Sync again", Duration::from_secs(45), is_sync).await.map(drop)
 }
 
-/// The majority is gone: nobody is appointed, and the primary stops when its lease is over. Then they come back.
-pub(super) async fn two_gone(round: &mut Round<'_>) -> Result<()> {
+/// Quorum is lost: no member is promoted, and the primary stops when its lease expires. Then the members return.
+pub(super) async fn majority_lost(round: &mut Round<'_>) -> Result<()> {
     let (primary, replicas) = (round.primary()?, round.replicas()?);
     let mut at = None;
     for replica in &replicas {
         at.get_or_insert(round.cluster.stop_member(*replica)?.at);
     }
-    round.struck(primary, at.unwrap_or(round.at));
-    round.counts = false;
+    round.mark_fault(primary, at.unwrap_or(round.at));
+    round.gap_counts = false;
     let timeout = round.cluster.settings().quorum_timeout();
-    // Until it is fenced, and what a loaded machine may take to notice.
+    // Wait until the primary is fenced, plus a margin for a loaded machine.
     sleep(timeout + Duration::from_secs(1)).await;
-    let silent = round.silence(Duration::from_secs(2)).await;
-    let nobody = round.cluster.view_of(primary).await.map(|view| view.epoch);
+    let no_writes = round.ensure_no_writes(Duration::from_secs(2)).await;
+    let epoch = round.cluster.view_of(primary).await.map(|view| view.epoch);
     for replica in &replicas {
         round.cluster.start_member(*replica)?;
     }
-    silent?;
-    ensure!(nobody.unwrap_or(round.before.epoch) == round.before.epoch, "somebody was appointed without a majority");
-    round.writes_go_on(round.cluster.patience()).await.map(drop)
+    no_writes?;
+    ensure!(epoch.unwrap_or(round.before.epoch) == round.before.epoch, "somebody was appointed without a majority");
+    round.wait_for_write(round.cluster.failover_timeout()).await.map(drop)
 }
 
-/// A power cut of everything.
+/// All members lose power.
 pub(super) async fn all_restarted(round: &mut Round<'_>) -> Result<()> {
     let primary = round.primary()?;
     let killed = round.cluster.power_cycle_all(Duration::from_millis(500))?;
-    round.struck(primary, killed.first().map_or(round.at, |killed| killed.at));
-    round.counts = false;
-    round.writes_go_on(Duration::from_secs(60)).await.map(drop)
+    round.mark_fault(primary, killed.first().map_or(round.at, |killed| killed.at));
+    round.gap_counts = false;
+    round.wait_for_write(Duration::from_secs(60)).await.map(drop)
 }

@@ -1,4 +1,4 @@
-//! One fault under load: what its function is given.
+//! The context passed to each fault's function.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,30 +16,24 @@ use crate::record::{Ack, Record};
 use crate::report::EventReport;
 use crate::workload::{Load, Session, Targets, Workload};
 
-/// For a server that was killed to be started again.
-const RESTARTED: Duration = Duration::from_secs(20);
-/// Between two looks.
-const POLL: Duration = Duration::from_millis(5);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One fault under load.
 pub struct Round<'a> {
-    /// The cluster.
     pub cluster: &'a Cluster,
-    /// How it was before.
+    /// The cluster's state before the fault.
     pub before: ClusterView,
-    /// What will be reported.
     pub event: EventReport,
-    /// The instant of the fault.
+    /// When the fault was injected.
     pub at: Instant,
-    /// Whether the gap says something about failover: not when the fault leaves nobody who could serve.
-    pub counts: bool,
+    /// Whether the write gap counts in the failover statistics. False if the fault leaves no member that could serve.
+    pub gap_counts: bool,
     targets: &'a Arc<Targets>,
     record: &'a Arc<Record>,
     rng: &'a mut StdRng,
-    more: Option<Workload>,
+    extra_load: Option<Workload>,
 }
-
-// === impl Round ===
 
 impl<'a> Round<'a> {
     pub(super) fn new(
@@ -52,11 +46,11 @@ impl<'a> Round<'a> {
     ) -> Self {
         let member = before.primary.map(|id| id.to_string()).unwrap_or_default();
         let event = EventReport { kind: name.to_owned(), member, ..EventReport::default() };
-        Self { cluster, before, event, at: Instant::now(), counts: true, targets, record, rng, more: None }
+        Self { cluster, before, event, at: Instant::now(), gap_counts: true, targets, record, rng, extra_load: None }
     }
 
     pub(super) fn finish(self) -> (EventReport, bool, u64, Option<Workload>) {
-        (self.event, self.counts, self.record.ns_of(self.at), self.more)
+        (self.event, self.gap_counts, self.record.ns_of(self.at), self.extra_load)
     }
 
     /// The primary before the fault.
@@ -70,25 +64,24 @@ impl<'a> Round<'a> {
         Ok(self.cluster.databases().map(|member| member.id).filter(|id| *id != primary).collect())
     }
 
-    /// The member whose agent coordinates, as of now.
+    /// The current Raft leader.
     pub async fn coordinator(&self) -> Result<MemberId> {
         let view = self.cluster.wait_until("a leader", Duration::from_secs(10), |view| view.leader.is_some()).await?;
         view.leader.context("find the leader")
     }
 
-    /// A random time up to `most`.
-    pub fn moment(&mut self, most: Duration) -> Duration {
-        most.mul_f64(self.rng.random::<f64>())
+    pub fn random_delay(&mut self, max: Duration) -> Duration {
+        max.mul_f64(self.rng.random::<f64>())
     }
 
     /// One of these members, at random.
-    pub fn any(&mut self, members: &[MemberId]) -> Result<MemberId> {
+    pub fn pick(&mut self, members: &[MemberId]) -> Result<MemberId> {
         ensure!(!members.is_empty(), "no member to choose from");
         Ok(members[self.rng.random_range(0..members.len())])
     }
 
-    /// Marks the fault: gaps are counted from here.
-    pub fn struck(&mut self, member: MemberId, at: Instant) {
+    /// Records the fault's member and time. Write gaps are measured from here.
+    pub fn mark_fault(&mut self, member: MemberId, at: Instant) {
         self.at = at;
         self.event.member = member.to_string();
     }
@@ -100,14 +93,14 @@ impl<'a> Round<'a> {
     }
 
     /// Adds writers, to be stopped with the round.
-    pub fn load(&mut self, load: Load) -> Result<()> {
-        self.more = Some(Workload::start(self.targets, self.record, load)?);
+    pub fn add_load(&mut self, load: Load) -> Result<()> {
+        self.extra_load = Some(Workload::start(self.targets, self.record, load)?);
         Ok(())
     }
 
-    /// Ends what [`Round::load`] began.
-    pub async fn unload(&mut self) -> Result<()> {
-        if let Some(load) = self.more.take() {
+    /// Stops the writers that [`Round::add_load`] added.
+    pub async fn stop_load(&mut self) -> Result<()> {
+        if let Some(load) = self.extra_load.take() {
             load.stop().await?;
         }
         Ok(())
@@ -116,7 +109,7 @@ impl<'a> Round<'a> {
     /// Waits until writes flow, so that the gap has a beginning.
     pub(super) async fn warm_up(&mut self) -> Result<()> {
         let from = self.record.totals().acked;
-        self.until("100 acknowledged writes before the fault", Duration::from_secs(60), |round| {
+        self.wait_until("100 acknowledged writes before the fault", Duration::from_secs(60), |round| {
             round.record.totals().acked >= from + 100
         })
         .await?;
@@ -124,44 +117,45 @@ impl<'a> Round<'a> {
         Ok(())
     }
 
-    /// Waits until somebody acknowledges again.
-    pub async fn writes_go_on(&self, patience: Duration) -> Result<Ack> {
+    /// Waits for the next acknowledged write.
+    pub async fn wait_for_write(&self, timeout: Duration) -> Result<Ack> {
         let from = self.record.now_ns();
-        self.until("acknowledged writes", patience, |round| round.record.last_ack().is_some_and(|ack| ack.at_ns > from)).await?;
+        self.wait_until("acknowledged writes", timeout, |round| round.record.last_ack().is_some_and(|ack| ack.at_ns > from))
+            .await?;
         self.record.last_ack().context("read the last acknowledgement")
     }
 
-    /// Waits until the agent has started another server in the place of one that was killed.
-    pub async fn restarted(&self, member: MemberId, killed: &Killed) -> Result<()> {
-        let deadline = Instant::now() + RESTARTED;
-        // Before that the last report of the old one still looks healthy.
+    /// Waits until the agent has restarted a killed server.
+    pub async fn wait_restarted(&self, member: MemberId, killed: &Killed) -> Result<()> {
+        let deadline = Instant::now() + RESTART_TIMEOUT;
+        // Until then, the last report of the killed server still looks healthy.
         while self.cluster.server_pids(member)?.first().is_none_or(|pid| killed.pids.contains(pid)) {
             ensure_in_time!(Instant::now() < deadline, "the server of {member} was not started again");
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// Requires that nobody acknowledges for this long.
-    pub async fn silence(&self, length: Duration) -> Result<()> {
+    /// Fails if any write is acknowledged within `duration`.
+    pub async fn ensure_no_writes(&self, duration: Duration) -> Result<()> {
         let from = self.record.now_ns();
-        sleep(length).await;
+        sleep(duration).await;
         if let Some(ack) = self.record.last_ack().filter(|ack| ack.at_ns > from) {
             bail!("m{} acknowledged a write at a time when nobody may", ack.member);
         }
         Ok(())
     }
 
-    /// Waits until a member other than `not` serves in a later epoch and acknowledges.
-    pub async fn successor(&self, not: MemberId) -> Result<ClusterView> {
-        let view = self.cluster.wait_served_after(self.before.epoch, self.cluster.patience()).await?;
-        ensure!(view.primary != Some(not), "{not} serves again, and should not: {}", view.status);
-        self.writes_go_on(Duration::from_secs(10)).await?;
+    /// Waits until a member other than `former` serves in a later epoch and acknowledges a write.
+    pub async fn wait_failover(&self, former: MemberId) -> Result<ClusterView> {
+        let view = self.cluster.wait_served_after(self.before.epoch, self.cluster.failover_timeout()).await?;
+        ensure!(view.primary != Some(former), "{former} serves again, and should not: {}", view.status);
+        self.wait_for_write(Duration::from_secs(10)).await?;
         Ok(view)
     }
 
     /// Requires that the primary and the epoch are still those before the fault.
-    pub async fn unchanged(&self) -> Result<()> {
+    pub async fn ensure_same_primary(&self) -> Result<()> {
         let view = self.cluster.view().await?;
         let (primary, epoch): (Option<MemberId>, Epoch) = (self.before.primary, self.before.epoch);
         ensure!(
@@ -174,11 +168,11 @@ impl<'a> Round<'a> {
         Ok(())
     }
 
-    async fn until(&self, what: &str, patience: Duration, mut done: impl FnMut(&Self) -> bool) -> Result<()> {
-        let deadline = Instant::now() + patience;
+    async fn wait_until(&self, what: &str, timeout: Duration, mut done: impl FnMut(&Self) -> bool) -> Result<()> {
+        let deadline = Instant::now() + timeout;
         while !done(self) {
-            ensure_in_time!(Instant::now() < deadline, "waited {patience:?} in vain for {what}: {:?}", self.record.totals());
-            sleep(POLL).await;
+            ensure_in_time!(Instant::now() < deadline, "waited {timeout:?} in vain for {what}: {:?}", self.record.totals());
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

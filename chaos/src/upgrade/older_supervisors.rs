@@ -6,8 +6,8 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use tokio::time::sleep;
 
-use super::{HEALTH, POLL, Upgrade};
-use crate::cluster::Part;
+use super::{HEALTH_TIMEOUT, POLL_INTERVAL, Upgrade};
+use crate::cluster::Component;
 use crate::ensure_in_time;
 use crate::suite::switch_over;
 
@@ -17,7 +17,11 @@ impl Upgrade {
         self.failover().await?;
         self.lease_expiry().await?;
         for member in self.cluster.databases() {
-            ensure!(!self.cluster.runs(member.id, &self.newer, false)?, "the supervisor of {} was replaced too early", member.id);
+            ensure!(
+                !self.cluster.runs_binary(member.id, &self.newer, false)?,
+                "the supervisor of {} was replaced too early",
+                member.id
+            );
         }
         Ok(())
     }
@@ -27,10 +31,10 @@ impl Upgrade {
         let primary = before.primary.context("a healthy cluster has a primary")?;
         let (at, at_ns) = (Instant::now(), self.record.now_ns());
         switch_over(&self.cluster, None).await?;
-        self.cluster.wait_served_after(before.epoch, self.cluster.patience()).await?;
-        let after = self.cluster.wait_healthy(HEALTH).await?;
+        self.cluster.wait_served_after(before.epoch, self.cluster.failover_timeout()).await?;
+        let after = self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         ensure!(after.primary != before.primary, "the switchover was rolled back: {}", after.status);
-        self.done("switchover", primary, &after, at, at_ns).await
+        self.finish_step("switchover", primary, &after, at, at_ns).await
     }
 
     /// The older supervisor alone must enforce a deadline that the new agent has set.
@@ -38,18 +42,21 @@ impl Upgrade {
         let before = self.cluster.view().await?;
         let primary = before.primary.context("a healthy cluster has a primary")?;
         let at_ns = self.record.now_ns();
-        let frozen = self.cluster.freeze(primary, Part::Agent)?;
+        let frozen = self.cluster.freeze(primary, Component::Agent)?;
         let replaced = async {
             while !self.cluster.server_pids(primary)?.is_empty() {
-                ensure_in_time!(frozen.at.elapsed() < HEALTH, "the older supervisor of {primary} did not fence its server");
-                sleep(POLL).await;
+                ensure_in_time!(
+                    frozen.at.elapsed() < HEALTH_TIMEOUT,
+                    "the older supervisor of {primary} did not fence its server"
+                );
+                sleep(POLL_INTERVAL).await;
             }
-            self.cluster.wait_served_after(before.epoch, self.cluster.patience()).await
+            self.cluster.wait_served_after(before.epoch, self.cluster.failover_timeout()).await
         };
         let replaced = replaced.await;
-        self.cluster.thaw(primary, Part::Agent)?;
+        self.cluster.thaw(primary, Component::Agent)?;
         replaced?;
-        let after = self.cluster.wait_healthy(HEALTH).await?;
-        self.done("agent frozen", primary, &after, frozen.at, at_ns).await
+        let after = self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
+        self.finish_step("agent frozen", primary, &after, frozen.at, at_ns).await
     }
 }

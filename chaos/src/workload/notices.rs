@@ -1,5 +1,5 @@
-//! PostgreSQL answers `INSERT 0 1` to a commit whose wait for replicas was cancelled, and says so in a warning only. The
-//! driver hands warnings to the log: this layer listens there, for the statement that is being polled.
+//! If a commit's wait for replicas is cancelled, PostgreSQL still replies `INSERT 0 1` and only adds a warning. The driver logs
+//! warnings, so this tracing layer catches them for the statement that is being polled.
 
 use std::cell::Cell;
 use std::fmt;
@@ -24,7 +24,7 @@ pub struct CancelledWaits;
 
 /// Whether the message of an event is PostgreSQL's warning of a cancelled wait.
 #[derive(Default)]
-struct Finder(bool);
+struct WarningMatcher(bool);
 
 /// Logs to standard error as `RUST_LOG` says (warnings by default), with [`CancelledWaits`]. Does nothing if the program has
 /// a subscriber already.
@@ -36,16 +36,14 @@ pub fn install_logging() {
     }
 }
 
-// === impl CancelledWaits ===
-
 impl CancelledWaits {
-    /// Whether a subscriber with this layer is in force.
+    /// Whether a subscriber with this layer is installed.
     #[must_use]
     pub fn installed() -> bool {
         INSTALLED.load(Ordering::Relaxed)
     }
 
-    /// Runs one statement; tells whether its wait for replicas was cancelled.
+    /// Runs one statement. Also returns whether its wait for replicas was cancelled.
     pub(super) async fn watch<F: Future>(statement: F) -> (F::Output, bool) {
         CANCELLED
             .scope(Cell::new(false), async {
@@ -65,31 +63,29 @@ impl<S: Subscriber> Layer<S> for CancelledWaits {
         if event.metadata().target() != "sqlx::postgres::notice" {
             return;
         }
-        let mut finder = Finder::default();
-        event.record(&mut finder);
-        if finder.0 {
-            // Outside of a write nobody asks.
+        let mut matcher = WarningMatcher::default();
+        event.record(&mut matcher);
+        if matcher.0 {
+            // The task-local flag exists only during a write.
             let _unwatched = CANCELLED.try_with(|cancelled| cancelled.set(true));
         }
     }
 }
 
-// === impl Finder ===
-
-impl Finder {
-    fn look(&mut self, text: &str) {
+impl WarningMatcher {
+    fn scan(&mut self, text: &str) {
         // "canceling wait for …" and "canceling the wait for …", in every version.
         self.0 |= text.contains("cancel") && text.contains("wait for synchronous replication");
     }
 }
 
-impl Visit for Finder {
+impl Visit for WarningMatcher {
     fn record_str(&mut self, _field: &Field, value: &str) {
-        self.look(value);
+        self.scan(value);
     }
 
     fn record_debug(&mut self, _field: &Field, value: &dyn fmt::Debug) {
-        self.look(&format!("{value:?}"));
+        self.scan(&format!("{value:?}"));
     }
 }
 
@@ -98,7 +94,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_cancelled_wait_is_noticed_for_its_own_statement_only() {
+    async fn cancelled_wait_is_attributed_only_to_its_statement() {
         let _guard = tracing::subscriber::set_default(tracing_subscriber::registry().with(CancelledWaits));
         assert!(CancelledWaits::installed());
         let warned = CancelledWaits::watch(async {

@@ -1,7 +1,7 @@
-//! Asks every server, directly and all the time, whether it is writable.
+//! Polls every server directly to see whether it is writable.
 //!
-//! Two that say so at once are an observation: a primary that was fenced by the freeze of its replicas says "writable"
-//! until its lease is over, and acknowledges nothing. Whether two servers *acknowledged* the oracle decides.
+//! Two writable servers are not a failure. A primary whose replicas have stopped receiving stays writable until its lease
+//! expires, but acknowledges nothing. The oracle decides whether two servers *acknowledged* writes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,67 +16,59 @@ use super::session::{Session, SessionError};
 use super::targets::{Target, Targets};
 use crate::record::Record;
 
-/// Time between two questions to one server.
-const SPACING: Duration = Duration::from_millis(10);
-/// For one answer.
-const DEADLINE: Duration = Duration::from_millis(500);
-/// Between two connections to a server that does not answer.
-const AGAIN: Duration = Duration::from_millis(50);
-/// How many answers of each server are compared with the others'.
-const KEPT: usize = 64;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
+/// Samples retained per server for comparison with the other servers.
+const MAX_SAMPLES: usize = 64;
 
-/// A time during which two servers said that they are writable.
+/// A period in which two servers reported being writable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BothWritable {
-    /// The one that was asked before and after.
+    /// The member that was writable in two consecutive samples.
     pub outer: u64,
-    /// The one that was asked in between.
+    /// The member that was writable between those samples.
     pub inner: u64,
-    /// First such instant, in the record's time.
+    /// Start of the period, on the acknowledgement record's clock.
     pub from_ns: u64,
-    /// Last such instant.
     pub to_ns: u64,
 }
 
-/// The running questions.
+/// The polling tasks, one per server.
 pub struct Observer {
     stop: CancellationToken,
-    seen: Arc<Mutex<Seen>>,
+    samples: Arc<Mutex<Samples>>,
     tasks: JoinSet<()>,
 }
 
-/// "Writable" answers.
+/// The samples in which a server was writable.
 #[derive(Default)]
-struct Seen {
-    /// Of each member: (asked, answered), oldest first.
+struct Samples {
+    /// Per member: the times of request and reply, oldest first.
     writable: BTreeMap<u64, VecDeque<(u64, u64)>>,
-    both: Vec<BothWritable>,
+    overlaps: Vec<BothWritable>,
 }
 
-// === impl Observer ===
-
 impl Observer {
-    /// Starts to ask.
     #[must_use]
     pub fn start(targets: &Arc<Targets>, record: &Arc<Record>) -> Self {
-        let (stop, seen) = (CancellationToken::new(), Arc::new(Mutex::new(Seen::default())));
+        let (stop, samples) = (CancellationToken::new(), Arc::new(Mutex::new(Samples::default())));
         let mut tasks = JoinSet::new();
         for target in targets.members.iter().copied() {
-            let (targets, record, seen, stop) = (Arc::clone(targets), Arc::clone(record), Arc::clone(&seen), stop.clone());
+            let (targets, record, samples, stop) = (Arc::clone(targets), Arc::clone(record), Arc::clone(&samples), stop.clone());
             tasks.spawn(async move {
-                let _stopped = stop.run_until_cancelled(ask(targets, target, record, seen)).await;
+                let _stopped = stop.run_until_cancelled(poll_server(targets, target, record, samples)).await;
             });
         }
-        Self { stop, seen, tasks }
+        Self { stop, samples, tasks }
     }
 
-    /// When two servers said that they are writable, and for how long.
+    /// The periods in which two servers reported being writable.
     #[must_use]
     pub fn both_writable(&self) -> Vec<BothWritable> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).both.clone()
+        self.samples.lock().unwrap_or_else(PoisonError::into_inner).overlaps.clone()
     }
 
-    /// Stops to ask.
     pub async fn stop(mut self) -> Vec<BothWritable> {
         self.stop.cancel();
         while self.tasks.join_next().await.is_some() {}
@@ -84,68 +76,66 @@ impl Observer {
     }
 }
 
-async fn ask(targets: Arc<Targets>, target: Target, record: Arc<Record>, seen: Arc<Mutex<Seen>>) {
+async fn poll_server(targets: Arc<Targets>, target: Target, record: Arc<Record>, samples: Arc<Mutex<Samples>>) {
     let sql = match targets.engine {
         EngineKind::Postgres => "SELECT CASE WHEN pg_is_in_recovery() THEN 0 ELSE 1 END::bigint",
         _ => "SELECT CAST(@@global.read_only = 0 AS SIGNED)",
     };
     loop {
         let result: Result<(), SessionError> = async {
-            let mut session = Session::open(&targets, target.database, DEADLINE).await?;
+            let mut session = Session::open(&targets, target.database, QUERY_TIMEOUT).await?;
             loop {
-                let asked = record.now_ns();
-                let writable = session.number(sql, DEADLINE).await? == 1;
-                let answered = record.now_ns();
-                seen.lock().unwrap_or_else(PoisonError::into_inner).answer(target.member, writable.then_some((asked, answered)));
-                sleep(SPACING).await;
+                let sent = record.now_ns();
+                let writable = session.number(sql, QUERY_TIMEOUT).await? == 1;
+                let received = record.now_ns();
+                samples.lock().unwrap_or_else(PoisonError::into_inner).add(target.member, writable.then_some((sent, received)));
+                sleep(POLL_INTERVAL).await;
             }
         }
         .await;
         if let Err(error) = result {
             tracing::trace!(member = target.member, %error, "server cannot be observed");
         }
-        seen.lock().unwrap_or_else(PoisonError::into_inner).answer(target.member, None);
-        sleep(AGAIN).await;
+        samples.lock().unwrap_or_else(PoisonError::into_inner).add(target.member, None);
+        sleep(RECONNECT_DELAY).await;
     }
 }
 
-// === impl Seen ===
-
-impl Seen {
-    /// Notes an answer: when it was asked and answered if it was "writable", `None` for any other or none.
-    fn answer(&mut self, member: u64, writable: Option<(u64, u64)>) {
-        let Some((asked, answered)) = writable else {
+impl Samples {
+    /// Adds a sample: the request and reply times if the server was writable, `None` if it was read-only or unreachable.
+    fn add(&mut self, member: u64, writable: Option<(u64, u64)>) {
+        let Some((sent, received)) = writable else {
             self.writable.remove(&member);
             return;
         };
         let before = self.writable.get(&member).and_then(VecDeque::back).copied();
         if let Some((_, before)) = before {
-            // Writable before and after: whoever was writable in between was so at the same time.
+            // This member was writable before and after, so any member that was writable in between overlaps with it.
             let inner: Vec<(u64, u64)> = self
                 .writable
                 .iter()
                 .filter(|(other, _)| **other != member)
-                .flat_map(|(other, answers)| answers.iter().map(|answer| (*other, *answer)))
-                .filter(|(_, (from, to))| *from >= before && *to <= asked)
+                .flat_map(|(other, history)| history.iter().map(|sample| (*other, *sample)))
+                .filter(|(_, (from, to))| *from >= before && *to <= sent)
                 .map(|(other, (from, _))| (other, from))
                 .collect();
             for (other, at) in inner {
-                self.both(member, other, at);
+                self.add_overlap(member, other, at);
             }
         }
-        let answers = self.writable.entry(member).or_default();
-        if answers.len() == KEPT {
-            answers.pop_front();
+        let history = self.writable.entry(member).or_default();
+        if history.len() == MAX_SAMPLES {
+            history.pop_front();
         }
-        answers.push_back((asked, answered));
+        history.push_back((sent, received));
     }
 
-    /// Lengthens the last observation of this pair, or begins one.
-    fn both(&mut self, outer: u64, inner: u64, at: u64) {
-        let pair = |both: &&mut BothWritable| [(outer, inner), (inner, outer)].contains(&(both.outer, both.inner));
-        match self.both.last_mut().filter(pair) {
+    /// Extends the last overlap of this pair, or starts a new one.
+    fn add_overlap(&mut self, outer: u64, inner: u64, at: u64) {
+        let same_pair = |overlap: &&mut BothWritable| [(outer, inner), (inner, outer)].contains(&(overlap.outer, overlap.inner));
+        match self.overlaps.last_mut().filter(same_pair) {
             Some(last) if at.saturating_sub(last.to_ns) < 1_000_000_000 => last.to_ns = last.to_ns.max(at),
-            _ => self.both.push(BothWritable { outer, inner, from_ns: at, to_ns: at }),
+            _ => self.overlaps.push(BothWritable { outer, inner, from_ns: at, to_ns: at }),
         }
     }
 }
@@ -155,22 +145,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_writable_servers_are_seen_when_one_answer_lies_between_two_of_the_other() {
-        let mut seen = Seen::default();
-        seen.answer(1, Some((10, 11)));
-        seen.answer(2, Some((12, 13)));
-        assert!(seen.both.is_empty(), "m1 may have stopped at 11");
-        seen.answer(1, Some((14, 15)));
-        assert_eq!(seen.both, vec![BothWritable { outer: 1, inner: 2, from_ns: 12, to_ns: 12 }]);
+    fn interleaved_writable_samples_are_an_overlap() {
+        let mut samples = Samples::default();
+        samples.add(1, Some((10, 11)));
+        samples.add(2, Some((12, 13)));
+        assert!(samples.overlaps.is_empty(), "m1 may have stopped at 11");
+        samples.add(1, Some((14, 15)));
+        assert_eq!(samples.overlaps, vec![BothWritable { outer: 1, inner: 2, from_ns: 12, to_ns: 12 }]);
     }
 
     #[test]
-    fn one_after_the_other_is_not_both() {
-        let mut seen = Seen::default();
-        seen.answer(1, Some((10, 11)));
-        seen.answer(1, None);
-        seen.answer(2, Some((12, 13)));
-        seen.answer(1, Some((14, 15)));
-        assert!(seen.both.is_empty(), "m1 said no in between");
+    fn read_only_sample_in_between_is_no_overlap() {
+        let mut samples = Samples::default();
+        samples.add(1, Some((10, 11)));
+        samples.add(1, None);
+        samples.add(2, Some((12, 13)));
+        samples.add(1, Some((14, 15)));
+        assert!(samples.overlaps.is_empty(), "m1 said no in between");
     }
 }

@@ -23,26 +23,22 @@ const TIMELINE: &str = "CASE WHEN pg_is_in_recovery() THEN 0 ELSE \
 /// One connection. Dropped, never reused, after any error or missed deadline.
 pub enum Session {
     /// MySQL or MariaDB.
-    Family(Box<MySqlConnection>),
-    /// PostgreSQL.
+    Mysql(Box<MySqlConnection>),
     Postgres(Box<PgConnection>),
 }
 
 /// A connection failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SessionError {
-    /// The driver's or the server's word.
+    /// An error from the driver or the server.
     #[error(transparent)]
     Sql(#[from] sqlx::Error),
-    /// No answer in time.
     #[error("no answer within {0:?}")]
-    Late(Duration),
-    /// The server is not one of the cluster's.
+    TimedOut(Duration),
+    /// The server does not belong to the cluster.
     #[error("the server at {0} names itself {1}, which is no member")]
-    Stranger(SocketAddr, u64),
+    UnknownServer(SocketAddr, u64),
 }
-
-// === impl Session ===
 
 impl Session {
     /// Connects to a router or a server.
@@ -79,47 +75,47 @@ impl Session {
                         .no_engine_substitution(false)
                         .timezone(None)
                         .set_names(false);
-                    Ok(Self::Family(Box::new(options.disable_statement_logging().connect().await?)))
+                    Ok(Self::Mysql(Box::new(options.disable_statement_logging().connect().await?)))
                 }
             }
         };
-        timeout(deadline, connect).await.map_err(|_| SessionError::Late(deadline))?
+        timeout(deadline, connect).await.map_err(|_| SessionError::TimedOut(deadline))?
     }
 
-    /// Asks the server who it is. Holds for the whole connection: a router never moves one.
+    /// Identifies the server. The result holds for the whole connection, because a router never moves one.
     ///
     /// # Errors
-    /// If it does not answer, or is no member.
+    /// If the server does not reply or is not a member.
     pub async fn identify(&mut self, targets: &Targets, address: SocketAddr, deadline: Duration) -> Result<Server, SessionError> {
         match self {
-            Self::Family(_) => {
-                let number = self.number("SELECT CAST(@@global.server_id AS SIGNED)", deadline).await?;
-                // Pods come and go, and each new member has a new number.
+            Self::Mysql(_) => {
+                let server_id = self.number("SELECT CAST(@@global.server_id AS SIGNED)", deadline).await?;
+                // With pods the member list is not fixed, and each new member has a new ID.
                 let fixed = targets.identity == Identity::Port;
-                if fixed && !targets.members.iter().any(|target| target.member == number) {
-                    return Err(SessionError::Stranger(address, number));
+                if fixed && !targets.members.iter().any(|target| target.member == server_id) {
+                    return Err(SessionError::UnknownServer(address, server_id));
                 }
-                Ok(Server { member: number, token: 0 })
+                Ok(Server { member: server_id, token: 0 })
             }
             Self::Postgres(_) if targets.identity == Identity::Address => {
                 let sql = format!("SELECT ((inet_server_addr() - '0.0.0.0'::inet) & 16777215) << 32 | {TIMELINE}");
-                let both = self.number(&sql, deadline).await?;
-                Ok(Server { member: both >> 32, token: both & 0xffff_ffff })
+                let packed = self.number(&sql, deadline).await?;
+                Ok(Server { member: packed >> 32, token: packed & 0xffff_ffff })
             }
             Self::Postgres(_) => {
                 // Port and timeline in one number; a server in recovery has no timeline of its own and takes no writes.
-                let both = self.number(&format!("SELECT current_setting('port')::bigint << 32 | {TIMELINE}"), deadline).await?;
-                let port = u16::try_from(both >> 32).unwrap_or(0);
-                let member = targets.by_port(port).ok_or(SessionError::Stranger(address, u64::from(port)))?;
-                Ok(Server { member, token: both & 0xffff_ffff })
+                let packed = self.number(&format!("SELECT current_setting('port')::bigint << 32 | {TIMELINE}"), deadline).await?;
+                let port = u16::try_from(packed >> 32).unwrap_or(0);
+                let member = targets.by_port(port).ok_or(SessionError::UnknownServer(address, u64::from(port)))?;
+                Ok(Server { member, token: packed & 0xffff_ffff })
             }
         }
     }
 
-    /// Inserts one row and tells what that proves. `Err` carries the error too; the session must be dropped then.
+    /// Inserts one row and classifies the outcome. After `Err`, the session must be dropped.
     pub async fn insert(&mut self, id: u64, writer: u32) -> Result<Outcome, (Outcome, SessionError)> {
         let server = match self {
-            Self::Family(_) => "@@global.server_id",
+            Self::Mysql(_) => "@@global.server_id",
             Self::Postgres(_) => "current_setting('port')::bigint",
         };
         let sql = format!("INSERT INTO {TABLE} (id, writer, server) VALUES ({id}, {writer}, {server})");
@@ -132,35 +128,29 @@ impl Session {
     }
 
     /// Runs one statement without a result.
-    ///
-    /// # Errors
-    /// The driver's.
     pub async fn execute(&mut self, sql: String) -> Result<(), sqlx::Error> {
         match self {
-            Self::Family(session) => raw_sql(AssertSqlSafe(sql)).execute(session.as_mut()).await.map(drop),
+            Self::Mysql(session) => raw_sql(AssertSqlSafe(sql)).execute(session.as_mut()).await.map(drop),
             Self::Postgres(session) => raw_sql(AssertSqlSafe(sql)).execute(session.as_mut()).await.map(drop),
         }
     }
 
-    /// The one number that a query answers.
+    /// Runs a query that returns one number.
     ///
     /// # Errors
-    /// If it does not answer within `deadline`, or not one number that is not negative.
+    /// If there is no reply within `deadline`, or the result is not a non-negative number.
     pub async fn number(&mut self, sql: &str, deadline: Duration) -> Result<u64, SessionError> {
         let numbers = self.numbers(sql, deadline).await?;
         numbers.first().copied().ok_or(SessionError::Sql(sqlx::Error::RowNotFound))
     }
 
     /// The first column of a query, as numbers.
-    ///
-    /// # Errors
-    /// As [`Self::number`].
     pub async fn numbers(&mut self, sql: &str, deadline: Duration) -> Result<Vec<u64>, SessionError> {
         let sql = sql.to_owned();
-        let ask = async {
+        let query = async {
             let mut numbers: Vec<i64> = Vec::new();
             match self {
-                Self::Family(session) => {
+                Self::Mysql(session) => {
                     for row in raw_sql(AssertSqlSafe(sql)).fetch_all(session.as_mut()).await? {
                         numbers.push(row.try_get_unchecked(0)?);
                     }
@@ -174,11 +164,11 @@ impl Session {
             let unsigned = |number: i64| u64::try_from(number).map_err(|error| sqlx::Error::Decode(error.into()));
             numbers.into_iter().map(unsigned).collect::<Result<Vec<u64>, sqlx::Error>>()
         };
-        Ok(timeout(deadline, ask).await.map_err(|_| SessionError::Late(deadline))??)
+        Ok(timeout(deadline, query).await.map_err(|_| SessionError::TimedOut(deadline))??)
     }
 }
 
-/// Version of the first server that answers, as it says.
+/// The version of the first reachable server.
 pub async fn server_version(targets: &Targets) -> Option<String> {
     let (sql, name) = match targets.engine {
         EngineKind::Postgres => ("SELECT current_setting('server_version')", "PostgreSQL"),
@@ -188,7 +178,7 @@ pub async fn server_version(targets: &Targets) -> Option<String> {
     for target in &targets.members {
         let Ok(session) = Session::open(targets, target.database, Duration::from_secs(1)).await else { continue };
         let version: Result<String, sqlx::Error> = match session {
-            Session::Family(mut session) => {
+            Session::Mysql(mut session) => {
                 raw_sql(sql).fetch_one(session.as_mut()).await.and_then(|row| row.try_get_unchecked(0))
             }
             Session::Postgres(mut session) => raw_sql(sql).fetch_one(session.as_mut()).await.and_then(|row| row.try_get(0)),
@@ -200,12 +190,12 @@ pub async fn server_version(targets: &Targets) -> Option<String> {
     None
 }
 
-/// Whether the server refused before anything could be committed: a closed list. All else may have been committed.
+/// Whether the error is one that is known to precede any commit. After any other error the write may have been committed.
 fn certainly_refused(error: &sqlx::Error) -> bool {
     let Some(error) = error.as_database_error() else { return false };
-    if let Some(family) = error.try_downcast_ref::<MySqlDatabaseError>() {
+    if let Some(mysql) = error.try_downcast_ref::<MySqlDatabaseError>() {
         // read_only, super_read_only, read-only transaction; no such table; lock wait, deadlock.
-        return matches!(family.number(), 1290 | 1836 | 1792 | 1146 | 1205 | 1213);
+        return matches!(mysql.number(), 1290 | 1836 | 1792 | 1146 | 1205 | 1213);
     }
     // read-only transaction, not accepting connections, no such table, deadlock, lock not available.
     matches!(error.code().as_deref(), Some("25006" | "57P03" | "42P01" | "40P01" | "55P03"))

@@ -1,4 +1,4 @@
-//! Where clients find the cluster.
+//! The addresses and credentials that clients use.
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -11,33 +11,26 @@ use crate::cluster::Cluster;
 /// The cluster, from a client's point of view.
 #[derive(Clone)]
 pub struct Targets {
-    /// The kind of its servers.
     pub engine: EngineKind,
-    /// Account.
     pub user: String,
-    /// Its password.
     pub password: String,
-    /// Database.
     pub database: String,
     /// The members that have a database.
     pub members: Vec<Target>,
-    /// How a PostgreSQL server is told.
     pub identity: Identity,
 }
 
-/// How a PostgreSQL server, which has no number of its own, is told from the others.
+/// How to identify a PostgreSQL server, which has no server ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Identity {
     /// By its port: on one machine.
     Port,
-    /// By its address, which stands for the member in the record: pods. A pod that is made anew has another one.
+    /// By its IP address, which replaces the member ID in the record: for pods. A recreated pod has a new address.
     Address,
 }
 
-/// One member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// Its id.
     pub member: u64,
     /// Its router to the primary.
     pub router: SocketAddr,
@@ -45,13 +38,8 @@ pub struct Target {
     pub database: SocketAddr,
 }
 
-// === impl Targets ===
-
 impl Targets {
     /// The routers and servers of a running cluster.
-    ///
-    /// # Errors
-    /// If an address is none.
     pub fn of(cluster: &Cluster) -> Result<Self> {
         let account = cluster.application();
         let mut members = Vec::new();
@@ -81,7 +69,7 @@ impl Targets {
     }
 }
 
-/// An address as a number in the record: its last three bytes, which differ from pod to pod, and leave room for a timeline.
+/// Encodes an address as its last three bytes, which differ between pods and leave space for a timeline.
 #[must_use]
 pub fn address_number(address: Ipv4Addr) -> u64 {
     u64::from(u32::from(address) & 0xff_ffff)

@@ -1,4 +1,4 @@
-//! Reads what the servers hold and compares it with the record.
+//! Reads the servers' rows and compares them with the record of acknowledged writes.
 
 use std::time::Duration;
 
@@ -14,30 +14,27 @@ use crate::cluster::Cluster;
 use crate::record::{Outcomes, Record};
 use crate::verdict::{Timeout, is_timeout, worst};
 
-/// Ids of one query.
-const CHUNK: u64 = 50_000;
-/// For one query.
-const QUERY: Duration = Duration::from_secs(20);
+const IDS_PER_QUERY: u64 = 50_000;
+const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// For the writers' table in a new cluster: only ends a hang.
-pub const FIRST_TABLE: Duration = Duration::from_secs(60);
+/// Time to create the writers' table in a new cluster. Only guards against a hang.
+pub const TABLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What one member holds.
+/// The result of checking one member's rows.
 #[derive(Clone, Debug)]
-pub struct Verified {
-    /// Which.
+pub struct MemberRows {
     pub member: u64,
-    /// What it lacks or has too much.
+    /// Its missing and unexpected rows.
     pub presence: Presence,
-    /// Whether it holds other ids than the first member that was asked.
+    /// Whether its row IDs differ from those of the first member checked.
     pub differs: bool,
 }
 
-impl Verified {
+impl MemberRows {
     /// Requires that the member holds exactly the expected rows.
     ///
     /// # Errors
-    /// If rows are lost, invented, duplicated, or differ from those of the first member.
+    /// If there are lost, phantom or duplicate rows, or the rows differ from those of the first member.
     pub fn ensure_intact(&self) -> Result<()> {
         let Presence { lost, phantom, duplicate, .. } = self.presence;
         ensure!(lost + phantom + duplicate == 0 && !self.differs, "m{} holds wrong rows: {self:?}", self.member);
@@ -45,50 +42,50 @@ impl Verified {
     }
 }
 
-/// Makes the table of the writers, through whichever router answers first.
+/// Creates the writers' table through the first router that works.
 ///
 /// # Errors
-/// If no router leads to a primary within `patience`.
-pub async fn prepare_table(targets: &Targets, patience: Duration) -> Result<()> {
+/// If no router reaches a primary within `timeout`.
+pub async fn prepare_table(targets: &Targets, timeout: Duration) -> Result<()> {
     let engine = if targets.engine == EngineKind::Postgres { "" } else { " ENGINE=InnoDB" };
     let sql = format!(
         "CREATE TABLE IF NOT EXISTS {TABLE} (id bigint NOT NULL PRIMARY KEY, writer int NOT NULL, server bigint NOT NULL){engine}"
     );
-    execute_anywhere(targets, &sql, patience).await.with_context(|| format!("create table {TABLE}"))
+    execute_anywhere(targets, &sql, timeout).await.with_context(|| format!("create table {TABLE}"))
 }
 
-/// Removes what an earlier run has left in the table: its rows have the same ids.
+/// Removes the rows of an earlier run, which used the same IDs.
 ///
 /// # Errors
 /// As [`prepare_table`].
-pub async fn clear_table(targets: &Targets, patience: Duration) -> Result<()> {
-    execute_anywhere(targets, &format!("TRUNCATE TABLE {TABLE}"), patience).await.with_context(|| format!("empty table {TABLE}"))
+pub async fn clear_table(targets: &Targets, timeout: Duration) -> Result<()> {
+    execute_anywhere(targets, &format!("TRUNCATE TABLE {TABLE}"), timeout).await.with_context(|| format!("empty table {TABLE}"))
 }
 
 /// Runs a statement through whichever router answers first.
-async fn execute_anywhere(targets: &Targets, sql: &str, patience: Duration) -> Result<()> {
-    let until = Instant::now() + patience;
-    let mut last = anyhow::anyhow!("the cluster has no member with a database");
+async fn execute_anywhere(targets: &Targets, sql: &str, timeout: Duration) -> Result<()> {
+    let deadline = Instant::now() + timeout;
+    let mut last_error = anyhow::anyhow!("the cluster has no member with a database");
     for target in targets.members.iter().cycle() {
-        let once = async {
+        let attempt = async {
             let mut session = Session::open(targets, target.router, Duration::from_secs(1)).await?;
             tokio::time::timeout(Duration::from_secs(5), session.execute(sql.to_owned())).await.context("no answer in 5 s")??;
             anyhow::Ok(())
         };
-        match once.await {
+        match attempt.await {
             Ok(()) => return Ok(()),
-            Err(error) => last = error,
+            Err(error) => last_error = error,
         }
-        if Instant::now() > until {
+        if Instant::now() > deadline {
             break;
         }
         sleep(Duration::from_millis(50)).await;
     }
-    bail!(Timeout(format!("no router led to a primary within {patience:?}: {last:#}")))
+    bail!(Timeout(format!("no router led to a primary within {timeout:?}: {last_error:#}")))
 }
 
-/// Compares the ids in `(after, newest]` on each of `members` with the record, and with each other. Call it while nobody
-/// writes. Members that still apply what they received are given until `patience` is over.
+/// Compares the IDs in `(after, newest]` on each of `members` with the record and with each other. Writers must be stopped.
+/// Lagging members have `timeout` to catch up.
 ///
 /// # Errors
 /// If a member cannot be read.
@@ -97,15 +94,15 @@ pub async fn verify(
     record: &Record,
     members: &[u64],
     after: u64,
-    patience: Duration,
-) -> Result<Vec<Verified>> {
+    timeout: Duration,
+) -> Result<Vec<MemberRows>> {
     let (outcomes, until) = (record.outcomes(), record.newest_id());
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     loop {
-        let over = Instant::now() > deadline;
+        let expired = Instant::now() > deadline;
         match check_all(targets, members, &outcomes, after, until).await {
-            Ok(verified) if over || verified.iter().all(|one| one.presence.lost == 0 && !one.differs) => return Ok(verified),
-            Err(error) if over => return Err(error),
+            Ok(verified) if expired || verified.iter().all(|one| one.presence.lost == 0 && !one.differs) => return Ok(verified),
+            Err(error) if expired => return Err(error),
             _ => sleep(Duration::from_millis(100)).await,
         }
     }
@@ -122,13 +119,15 @@ pub async fn check_after_timeout<T>(outcome: Result<T>, cluster: &Cluster, recor
         return outcome;
     }
     let read = async {
-        let view = cluster.wait_served_after(regent_core::Epoch(0), QUERY).await?;
+        let view = cluster.wait_served_after(regent_core::Epoch(0), QUERY_TIMEOUT).await?;
         let primary = view.primary.context("find the primary")?;
-        verify(&Targets::of(cluster)?, record, &[primary.0], 0, QUERY).await
+        verify(&Targets::of(cluster)?, record, &[primary.0], 0, QUERY_TIMEOUT).await
     };
     match read.await {
-        // Only lost rows count: a write in flight has no outcome yet and would look invented.
-        Ok(verified) => worst(outcome, verified.iter().filter(|one| one.presence.lost > 0).try_for_each(Verified::ensure_intact)),
+        // Only lost rows count: a write in flight has no outcome yet and would look like a phantom row.
+        Ok(verified) => {
+            worst(outcome, verified.iter().filter(|one| one.presence.lost > 0).try_for_each(MemberRows::ensure_intact))
+        }
         Err(error) => outcome.context(format!("no rows were compared ({error:#})")),
     }
 }
@@ -142,14 +141,14 @@ pub async fn lost_between(targets: &Targets, record: &Record, members: &[u64], a
     Ok(verified.iter().map(|one| one.presence.lost).max().unwrap_or_default())
 }
 
-async fn check_all(targets: &Targets, members: &[u64], outcomes: &Outcomes, after: u64, until: u64) -> Result<Vec<Verified>> {
-    let mut verified: Vec<Verified> = Vec::new();
+async fn check_all(targets: &Targets, members: &[u64], outcomes: &Outcomes, after: u64, until: u64) -> Result<Vec<MemberRows>> {
+    let mut verified: Vec<MemberRows> = Vec::new();
     for member in members {
         let target = targets.members.iter().find(|target| target.member == *member);
         let target = target.with_context(|| format!("m{member} has no database to verify"))?;
         let presence = check(targets, target, outcomes, after, until).await.with_context(|| format!("verify m{member}"))?;
         let differs = verified.first().is_some_and(|first| first.presence.fingerprint != presence.fingerprint);
-        verified.push(Verified { member: *member, presence, differs });
+        verified.push(MemberRows { member: *member, presence, differs });
     }
     Ok(verified)
 }
@@ -159,13 +158,13 @@ async fn check(targets: &Targets, target: &Target, outcomes: &Outcomes, after: u
     let mut check = MemberCheck::new(outcomes, after, until);
     let mut from = after;
     loop {
-        let sql = format!("SELECT id FROM {TABLE} WHERE id > {from} ORDER BY id LIMIT {CHUNK}");
-        let ids = session.numbers(&sql, QUERY).await?;
+        let sql = format!("SELECT id FROM {TABLE} WHERE id > {from} ORDER BY id LIMIT {IDS_PER_QUERY}");
+        let ids = session.numbers(&sql, QUERY_TIMEOUT).await?;
         for id in &ids {
-            check.holds(*id);
+            check.add_row(*id);
         }
         match ids.last() {
-            Some(last) if ids.len() as u64 == CHUNK && *last <= until => from = *last,
+            Some(last) if ids.len() as u64 == IDS_PER_QUERY && *last <= until => from = *last,
             _ => return Ok(check.finish()),
         }
     }
@@ -177,7 +176,7 @@ mod tests {
 
     #[test]
     fn each_kind_of_wrong_row_is_caught() {
-        let passes = |presence, differs| Verified { member: 1, presence, differs }.ensure_intact().is_ok();
+        let passes = |presence, differs| MemberRows { member: 1, presence, differs }.ensure_intact().is_ok();
         assert!(passes(Presence::default(), false));
         assert!(!passes(Presence::default(), true));
         assert!(!passes(Presence { lost: 1, ..Presence::default() }, false));

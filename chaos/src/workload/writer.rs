@@ -13,7 +13,7 @@ use super::targets::Targets;
 use crate::record::{Attempt, Outcome, Record, Server};
 
 /// How many statements of one writer may be stuck at once.
-const STRAGGLERS: usize = 16;
+const MAX_STUCK: usize = 16;
 
 pub(super) struct Writer {
     number: u32,
@@ -23,21 +23,19 @@ pub(super) struct Writer {
     stop: CancellationToken,
     /// Which member's router to try next.
     router: usize,
-    open: Option<(Session, Server)>,
+    connection: Option<(Session, Server)>,
     stuck: JoinSet<()>,
-    room: Arc<Semaphore>,
+    stuck_slots: Arc<Semaphore>,
 }
-
-// === impl Writer ===
 
 impl Writer {
     pub(super) fn new(number: u32, targets: Arc<Targets>, record: Arc<Record>, load: Load, stop: CancellationToken) -> Self {
         let router = usize::try_from(number).unwrap_or(0) % targets.members.len().max(1);
-        let room = Arc::new(Semaphore::new(STRAGGLERS));
-        Self { number, targets, record, load, stop, router, open: None, stuck: JoinSet::new(), room }
+        let stuck_slots = Arc::new(Semaphore::new(MAX_STUCK));
+        Self { number, targets, record, load, stop, router, connection: None, stuck: JoinSet::new(), stuck_slots }
     }
 
-    /// Writes until it is told to stop, then waits for what is stuck: each has its deadline.
+    /// Writes until cancelled, then waits for the stuck statements, each of which has a deadline.
     pub(super) async fn run(mut self) {
         // Zero means without pause, but a refused connection must not become a busy loop.
         let pause = self.load.spacing.max(std::time::Duration::from_millis(1));
@@ -55,21 +53,21 @@ impl Writer {
         while self.stuck.join_next().await.is_some() {}
     }
 
-    /// One write; whether it was acknowledged.
+    /// Sends one write. Returns whether it was acknowledged.
     async fn write(&mut self) -> bool {
         let (id, sent_ns) = (self.record.next_id(), self.record.now_ns());
         let attempt = Attempt { id, writer: self.number, sent_ns, ended_ns: sent_ns, outcome: Outcome::Failed, server: None };
-        let Some((session, server)) = self.connected().await else {
-            self.record.note(&Attempt { ended_ns: self.record.now_ns(), ..attempt });
+        let Some((session, server)) = self.take_connection().await else {
+            self.record.add(&Attempt { ended_ns: self.record.now_ns(), ..attempt });
             return false;
         };
         // The connection may have taken a while: the write itself is sent only now.
         let attempt = Attempt { sent_ns: self.record.now_ns(), server: Some(server), ..attempt };
         let deadline = Instant::now() + self.load.deadline;
         let mut statement = Box::pin(insert(session, Arc::clone(&self.record), attempt, deadline));
-        match timeout(self.load.patience, &mut statement).await {
+        match timeout(self.load.detach_after, &mut statement).await {
             Ok((Some(session), acked)) => {
-                self.open = Some((session, server));
+                self.connection = Some((session, server));
                 acked
             }
             Ok((None, _)) => {
@@ -78,28 +76,28 @@ impl Writer {
             }
             Err(_) => {
                 self.router += 1;
-                let room = Arc::clone(&self.room).acquire_owned().await;
+                let slot = Arc::clone(&self.stuck_slots).acquire_owned().await;
                 self.stuck.spawn(async move {
                     statement.await;
-                    drop(room);
+                    drop(slot);
                 });
                 false
             }
         }
     }
 
-    async fn connected(&mut self) -> Option<(Session, Server)> {
-        if let Some(open) = self.open.take() {
-            return Some(open);
+    async fn take_connection(&mut self) -> Option<(Session, Server)> {
+        if let Some(connection) = self.connection.take() {
+            return Some(connection);
         }
         let address = self.targets.members.get(self.router % self.targets.members.len().max(1))?.router;
         let connect = async {
-            let mut session = Session::open(&self.targets, address, self.load.connect).await?;
-            let server = session.identify(&self.targets, address, self.load.connect).await?;
+            let mut session = Session::open(&self.targets, address, self.load.connect_timeout).await?;
+            let server = session.identify(&self.targets, address, self.load.connect_timeout).await?;
             Ok::<_, super::SessionError>((session, server))
         };
-        match timeout(self.load.connect, connect).await {
-            Ok(Ok(open)) => Some(open),
+        match timeout(self.load.connect_timeout, connect).await {
+            Ok(Ok(connection)) => Some(connection),
             Ok(Err(error)) => {
                 tracing::debug!(writer = self.number, %address, %error, "connection failed");
                 self.router += 1;
@@ -113,7 +111,7 @@ impl Writer {
     }
 }
 
-/// Sends the write and notes how it ended. Hands the session back if it can be used again.
+/// Sends the write and records its outcome. Returns the session if it is reusable, and whether the write was acknowledged.
 async fn insert(mut session: Session, record: Arc<Record>, attempt: Attempt, deadline: Instant) -> (Option<Session>, bool) {
     let result = timeout_at(deadline, session.insert(attempt.id, attempt.writer)).await;
     let ended_ns = record.now_ns();
@@ -125,6 +123,6 @@ async fn insert(mut session: Session, record: Arc<Record>, attempt: Attempt, dea
         }
         Err(_) => (Outcome::Unknown, false),
     };
-    record.note(&Attempt { ended_ns, outcome, ..attempt });
+    record.add(&Attempt { ended_ns, outcome, ..attempt });
     (usable.then_some(session), outcome == Outcome::Acked)
 }

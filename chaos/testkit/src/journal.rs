@@ -11,7 +11,6 @@ use crate::TimeoutPanic;
 /// The environment variable with the journal's path. Without it nothing is recorded.
 pub const PATH_VARIABLE: &str = "REGENT_TEST_JOURNAL";
 
-/// The kind of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A wait helper reached its deadline.
@@ -25,7 +24,6 @@ pub enum Kind {
 /// One line of the journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// What happened.
     pub kind: Kind,
     /// The name of the thread. The test harness names each test's thread after the test.
     pub test: String,

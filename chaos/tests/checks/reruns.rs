@@ -30,7 +30,7 @@ async fn fixture() {
 
 #[test]
 #[ignore = "a fixture that the tests below run"]
-fn fixture_beside() {
+fn fixture_second_test() {
     assert!(env::var_os("SECOND_TEST_FAILS").is_none());
 }
 

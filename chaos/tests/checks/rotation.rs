@@ -34,7 +34,7 @@ fn files(directory: &str, suffix: &str) -> BTreeMap<String, PathBuf> {
 }
 
 #[test]
-fn every_variant_runs_on_each_of_its_engines_for_one_seed_in_four_hundred() {
+fn every_case_is_planned_for_at_least_one_seed_in_400() {
     let table = table();
     let planned: Vec<_> = (0..SEEDS).flat_map(|seed| plan(&table, seed, &[])).collect();
     for case in table.cases() {

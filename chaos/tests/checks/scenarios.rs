@@ -22,7 +22,7 @@ fn a_timeout_is_rerun_once_with_the_same_seed_and_listed() {
 }
 
 #[test]
-fn anything_else_fails_at_once() {
+fn failure_or_skip_is_not_rerun() {
     for first in ["false", "exit 124", "kill $$", "skip 'no root'"] {
         run("site/loss", first, "true").assert_failed_after(1);
     }

@@ -1,4 +1,4 @@
-//! What live tests have in common: their turn, their engines, the agent they test.
+//! Shared by the live tests: the global lock, engine selection and the agent build.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -6,21 +6,21 @@ use std::process::Command;
 
 use regent_core::EngineKind;
 
-/// One live test at a time, over all processes: the times of one must not drown in the work of another. `None`: skipped.
-/// Builds the agent.
-pub(crate) fn turn(name: &str) -> Option<File> {
+/// Takes the machine-wide lock, so that live tests do not disturb each other's timing, and builds the agent. Returns `None` if
+/// the test is skipped.
+pub(crate) fn lock(name: &str) -> Option<File> {
     if std::env::var("REGENT_LIVE").is_ok_and(|value| value == "0") {
-        say(&format!("{name} SKIPPED: REGENT_LIVE=0"));
+        log(&format!("{name} SKIPPED: REGENT_LIVE=0"));
         return None;
     }
     regent_testkit::journal::record_panics();
     let lock = File::create(std::env::temp_dir().join("regent-live.lock")).expect("create the lock file");
     lock.lock().expect("wait for the other live tests");
-    build_the_agent();
+    build_agent();
     Some(lock)
 }
 
-/// The engines of `REGENT_LIVE_ENGINES`, separated by blanks; all of them without it.
+/// The engines in `REGENT_LIVE_ENGINES`, separated by spaces. Defaults to all.
 #[allow(dead_code, reason = "a test of one engine does not ask")]
 pub(crate) fn engines() -> Vec<EngineKind> {
     let all = [EngineKind::Postgres, EngineKind::Mysql, EngineKind::Mariadb];
@@ -38,35 +38,35 @@ pub(crate) fn half() -> Option<u8> {
     Some(half.parse().ok().filter(|half| *half < 2).expect("REGENT_LIVE_HALF is 0 or 1"))
 }
 
-/// Whether the agent's program knows this option of `regent supervise`: `REGENT_BIN` may name an old one.
+/// Whether `regent supervise` supports this option. `REGENT_BIN` may name an old binary.
 #[allow(dead_code, reason = "most tests need none")]
-pub(crate) fn knows(option: &str) -> bool {
-    let Some(program) = std::env::var_os("REGENT_BIN") else { return true };
-    let help = Command::new(program).args(["supervise", "--help"]).output().expect("run the program that REGENT_BIN names");
+pub(crate) fn supports(option: &str) -> bool {
+    let Some(binary) = std::env::var_os("REGENT_BIN") else { return true };
+    let help = Command::new(binary).args(["supervise", "--help"]).output().expect("run the program that REGENT_BIN names");
     String::from_utf8_lossy(&help.stdout).contains(option)
 }
 
-/// `cargo test` builds the programs of the package under test only: a test of the agent's own brings the agent.
-fn build_the_agent() {
+/// `cargo test` builds only the binaries of the package under test, so this builds one of the agent's tests.
+fn build_agent() {
     if std::env::var_os("REGENT_BIN").is_some() {
         return;
     }
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    // As the whole workspace's tests are built: `cargo build` would choose other features, and compile for minutes. So would what
-    // cargo told this test of its package: build scripts look at it.
+    // Build as for the workspace's tests: `cargo build` would select other features and recompile for minutes. So would
+    // inheriting this test's `CARGO_*` variables, which build scripts read.
     let mut build = Command::new(cargo);
     build.args(["test", "--quiet", "--workspace", "--no-run", "--test", "bad_input"]);
     for (name, _) in std::env::vars_os() {
-        let told = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_", "CARGO_PRIMARY_"];
-        if name.to_str().is_some_and(|name| told.iter().any(|begin| name.starts_with(begin))) {
+        let prefixes = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_", "CARGO_PRIMARY_"];
+        if name.to_str().is_some_and(|name| prefixes.iter().any(|prefix| name.starts_with(prefix))) {
             build.env_remove(name);
         }
     }
-    let built = build.status().expect("run cargo");
-    assert!(built.success(), "the agent could not be built");
+    let status = build.status().expect("run cargo");
+    assert!(status.success(), "the agent could not be built");
 }
 
-/// Past the test harness's capture.
-pub(crate) fn say(text: &str) {
-    let _unheard = writeln!(std::io::stdout().lock(), "{text}");
+/// Prints past the test harness's output capture.
+pub(crate) fn log(text: &str) {
+    let _ignored = writeln!(std::io::stdout().lock(), "{text}");
 }

@@ -7,16 +7,16 @@ use anyhow::{Context as _, Result, ensure};
 use regent_chaos::cluster::Cluster;
 use regent_core::EngineKind;
 
-use super::{TAKEN, done, regentctl};
+use super::{RELOAD_TIMEOUT, ok_stdout, regentctl};
 
 pub(super) async fn verifies_every_member(cluster: &Cluster) -> Result<()> {
     // The clients come from the servers' root file system.
     if !rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    let pem = eventually(|| done(&regentctl(cluster, &["certs", "database-ca"])?)).await?;
+    let pem = eventually(|| ok_stdout(&regentctl(cluster, &["certs", "database-ca"])?)).await?;
     ensure!(pem.matches("BEGIN").count() == 1, "expected one certificate: {pem}");
-    let (ca, wrong) = (cluster.base().join("database-ca.crt"), cluster.base().join("wrong-ca.crt"));
+    let (ca, wrong) = (cluster.base_dir().join("database-ca.crt"), cluster.base_dir().join("wrong-ca.crt"));
     std::fs::write(&ca, pem)?;
     std::fs::write(&wrong, std::fs::read(cluster.tls_dir().join("ca.pem"))?)?;
     for address in cluster.databases().flat_map(|member| [member.database_address(), member.read_write_address()]) {
@@ -30,24 +30,24 @@ fn connect(cluster: &Cluster, address: &str, ca: &Path) -> Result<String> {
     let (host, port) = address.rsplit_once(':').context("host and port")?;
     let (account, ca) = (cluster.application(), ca.display());
     let (user, password, database) = (&account.user, &account.password, &account.database);
-    let family = format!("--no-defaults -h{host} -P{port} -u{user} -p{password} --connect-timeout=10 --ssl-ca={ca}");
+    let mysql_args = format!("--no-defaults -h{host} -P{port} -u{user} -p{password} --connect-timeout=10 --ssl-ca={ca}");
     let (tool, arguments) = match cluster.engine() {
-        EngineKind::Mysql => ("mysql", format!("{family} --ssl-mode=VERIFY_CA -e")),
-        EngineKind::Mariadb => ("mariadb", format!("{family} --ssl-verify-server-cert -e")),
+        EngineKind::Mysql => ("mysql", format!("{mysql_args} --ssl-mode=VERIFY_CA -e")),
+        EngineKind::Mariadb => ("mariadb", format!("{mysql_args} --ssl-verify-server-cert -e")),
         EngineKind::Postgres => {
             ("psql", format!("postgres://{user}@{address}/{database}?connect_timeout=10&sslmode=verify-full&sslrootcert={ca} -c"))
         }
     };
     let mut client = cluster.tool_command(tool)?;
     client.args(arguments.split(' ')).arg("SELECT 1").env("PGPASSWORD", password).env("HOME", "/nowhere");
-    done(&client.output()?).with_context(|| format!("{tool} at {address}"))
+    ok_stdout(&client.output()?).with_context(|| format!("{tool} at {address}"))
 }
 
 async fn eventually(attempt: impl Fn() -> Result<String>) -> Result<String> {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         match attempt() {
-            Err(_) if began.elapsed() < TAKEN => tokio::time::sleep(Duration::from_millis(500)).await,
+            Err(_) if started.elapsed() < RELOAD_TIMEOUT => tokio::time::sleep(Duration::from_millis(500)).await,
             result => return result,
         }
     }

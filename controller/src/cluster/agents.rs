@@ -1,4 +1,4 @@
-//! HTTP to the agents' APIs: one connection for each call, TLS by the cluster's own CA, a short deadline.
+//! HTTP calls to the agents' APIs. Each has its own connection, TLS verified by the cluster's CA, and a short deadline.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -16,40 +16,25 @@ use tokio::time::timeout;
 
 use super::members::View;
 use super::trust::Trust;
+pub use crate::compat::cluster_agents::*;
 
-/// Limit of one call.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same for a change, which may wait for replicas. An agent gives up after 10 s.
+/// A change may wait for replicas. The agent gives up after 10 s.
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(11);
 
-/// An agent that did not answer as wanted.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    /// No connection, or it broke.
+    /// The connection failed or broke, or the reply is malformed.
     #[error("agent {address}: {why}")]
-    Broken {
-        /// Which.
-        address: String,
-        /// Why.
-        why: String,
-    },
-    /// No answer in time.
+    Broken { address: String, why: String },
     #[error("agent {0} did not answer in time")]
     Timeout(String),
-    /// It refused.
     #[error("agent {address} answered {status}: {text}")]
-    Refused {
-        /// Which.
-        address: String,
-        /// With what.
-        status: StatusCode,
-        /// In which words.
-        text: String,
-    },
-    /// It changed nothing, and the same request may succeed later.
+    Refused { address: String, status: StatusCode, text: String },
+    /// The agent changed nothing, and the same request may succeed later.
     #[error("{0}")]
     NotReady(String),
-    /// It may be anybody, and was asked for nothing that needs a token.
+    /// The peer cannot be verified, so no token was sent.
     #[error(
         "cannot verify the agent at {0}: its cluster has not published a CA certificate, so the API token was not sent; agents \
          of this release publish it within 10 minutes"
@@ -57,18 +42,15 @@ pub enum AgentError {
     Stranger(IpAddr),
 }
 
-/// What the agent at this address knows.
-///
-/// # Errors
-/// See [`AgentError`].
+/// Fetches the agent's view of the cluster.
 pub async fn view(host: IpAddr, port: u16, trust: &Trust) -> Result<View, AgentError> {
     detailed_view(host, port, trust, &[]).await
 }
 
-/// The same with its messages, if the agent accepts one of `tokens`.
+/// Like [`view`], but with message texts if the agent accepts one of `tokens`.
 pub(crate) async fn detailed_view(host: IpAddr, port: u16, trust: &Trust, tokens: &[String]) -> Result<View, AgentError> {
     let view = serde_json::from_value(with_serving(read(host, port, trust, "/cluster", tokens).await?));
-    view.map(View::as_heard).map_err(|error| AgentError::Broken { address: host.to_string(), why: error.to_string() })
+    view.map(View::mark_unreachable).map_err(|error| AgentError::Broken { address: host.to_string(), why: error.to_string() })
 }
 
 /// Adds `serving` to an older agent's reply to `GET /cluster`.
@@ -82,18 +64,12 @@ pub(crate) fn with_serving(mut reply: Value) -> Value {
     reply
 }
 
-/// How the backups are, as the agent at this address knows it: that of the primary knows all.
-///
-/// # Errors
-/// See [`AgentError`]; also where there are none.
+/// Fetches the backup status. The primary's is complete. Fails if the cluster has no backups.
 pub async fn backups(host: IpAddr, port: u16, trust: &Trust) -> Result<BackupStatus, AgentError> {
     read(host, port, trust, "/backups", &[]).await
 }
 
-/// How far a restore in place is that the agent at this address was asked for.
-///
-/// # Errors
-/// See [`AgentError`]; also where it was never asked for one.
+/// Fetches the progress of the agent's in-place restore. Fails if none was ever requested.
 pub async fn restore(host: IpAddr, port: u16, trust: &Trust) -> Result<RestoreStatus, AgentError> {
     read(host, port, trust, "/restore", &[]).await
 }
@@ -106,30 +82,26 @@ pub(crate) async fn read<T: DeserializeOwned>(
     path: &str,
     tokens: &[String],
 ) -> Result<T, AgentError> {
-    let Reply { status, body, .. } = if trust.knows() && !tokens.is_empty() {
+    let Reply { status, body, .. } = if trust.has_ca() && !tokens.is_empty() {
         with_token((host, port), trust, Request::get(path), tokens.to_vec(), CALL_TIMEOUT).await?
     } else {
-        ask((host, port), trust, Request::get(path), CALL_TIMEOUT).await?
+        send((host, port), trust, Request::get(path), CALL_TIMEOUT).await?
     };
     if !status.is_success() {
-        return Err(refused(host, status, &body));
+        return Err(reply_error(host, status, &body));
     }
     serde_json::from_slice(&body).map_err(|error| AgentError::Broken { address: host.to_string(), why: error.to_string() })
 }
 
-/// Whether the agent at this address is that of `pod`, and its server the primary: by now the address may be another pod's.
-pub async fn serves(host: IpAddr, port: u16, trust: &Trust, namespace: &str, pod: &str) -> bool {
-    let primary = ask((host, port), trust, Request::get("/primary"), CALL_TIMEOUT).await;
+/// Whether the agent at this address belongs to `pod` and runs the primary. Another pod may have the address by now.
+pub async fn is_primary(host: IpAddr, port: u16, trust: &Trust, namespace: &str, pod: &str) -> bool {
+    let primary = send((host, port), trust, Request::get("/primary"), CALL_TIMEOUT).await;
     primary.is_ok_and(|reply| reply.status.is_success())
         && view(host, port, trust).await.is_ok_and(|view| view.is_primary_of(namespace, pod))
 }
 
-/// Has the leader at this address take a member out of the cluster. A member that is not there is done. Whoever made the
-/// StatefulSet smaller has decided what the cluster tolerates from now on; a majority of the voters must be left in any case. Of `tokens`
-/// the first that is not refused counts.
-///
-/// # Errors
-/// See [`AgentError`].
+/// Asks the Raft leader at this address to remove a member, trying `tokens` in order. An unknown member counts as removed. The
+/// removal is forced, because the user accepted less fault tolerance by scaling down. A majority of the voters must still remain.
 pub async fn remove(
     host: IpAddr,
     port: u16,
@@ -138,17 +110,14 @@ pub async fn remove(
     tokens: impl IntoIterator<Item = String>,
 ) -> Result<(), AgentError> {
     let path = format!("/members/{member}?force=true");
-    match by_any((host, port), trust, Request { method: Method::DELETE, ..Request::get(&path) }, tokens, CALL_TIMEOUT).await {
+    match send_json((host, port), trust, Request { method: Method::DELETE, ..Request::get(&path) }, tokens, CALL_TIMEOUT).await {
         Err(AgentError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(()),
-        done => done.map(drop),
+        result => result.map(drop),
     }
 }
 
-/// Asks the agent at this address for a change: `POST path`, and returns what it says. Of `tokens` the first that is not refused counts.
-///
-/// # Errors
-/// See [`AgentError`].
-pub async fn change(
+/// Sends `POST path` to the agent, trying `tokens` in order, and returns its reply.
+pub async fn post(
     host: IpAddr,
     port: u16,
     trust: &Trust,
@@ -156,19 +125,23 @@ pub async fn change(
     body: &Value,
     tokens: impl IntoIterator<Item = String>,
 ) -> Result<Value, AgentError> {
-    by_any((host, port), trust, Request { method: Method::POST, path, token: None, body: Some(body) }, tokens, CHANGE_TIMEOUT)
+    send_json((host, port), trust, Request { method: Method::POST, path, token: None, body: Some(body) }, tokens, CHANGE_TIMEOUT)
         .await
 }
 
-async fn by_any(
+async fn send_json(
     (host, port): (IpAddr, u16),
     trust: &Trust,
     request: Request<'_>,
     tokens: impl IntoIterator<Item = String>,
-    limit: Duration,
+    deadline: Duration,
 ) -> Result<Value, AgentError> {
-    let Reply { status, body, .. } = with_token((host, port), trust, request, tokens, limit).await?;
-    if status.is_success() { Ok(serde_json::from_slice(&body).unwrap_or_default()) } else { Err(refused(host, status, &body)) }
+    let Reply { status, body, .. } = with_token((host, port), trust, request, tokens, deadline).await?;
+    if status.is_success() {
+        Ok(serde_json::from_slice(&body).unwrap_or_default())
+    } else {
+        Err(reply_error(host, status, &body))
+    }
 }
 
 /// The reply to the first of `tokens` that the agent accepts, or else the public form of a status.
@@ -177,23 +150,23 @@ pub(crate) async fn with_token(
     trust: &Trust,
     request: Request<'_>,
     tokens: impl IntoIterator<Item = String>,
-    limit: Duration,
+    deadline: Duration,
 ) -> Result<Reply, AgentError> {
-    if !trust.knows() {
+    if !trust.has_ca() {
         return Err(AgentError::Stranger(host));
     }
-    let mut last = Err(refused(host, StatusCode::UNAUTHORIZED, b"there is no token"));
+    let mut last = Err(reply_error(host, StatusCode::UNAUTHORIZED, b"there is no token"));
     for token in tokens {
-        let reply = ask((host, port), trust, Request { token: Some(&token), ..request.clone() }, limit).await?;
+        let reply = send((host, port), trust, Request { token: Some(&token), ..request.clone() }, deadline).await?;
         if !reply.lacks_credentials() {
             return Ok(reply);
         }
-        last = if reply.is_withheld { Ok(reply) } else { Err(refused(host, reply.status, &reply.body)) };
+        last = if reply.is_withheld { Ok(reply) } else { Err(reply_error(host, reply.status, &reply.body)) };
     }
     last
 }
 
-fn refused(host: IpAddr, status: StatusCode, body: &[u8]) -> AgentError {
+fn reply_error(host: IpAddr, status: StatusCode, body: &[u8]) -> AgentError {
     let reply: ErrorReply =
         serde_json::from_slice(body).unwrap_or_else(|_| ErrorReply::new(status.as_u16(), &String::from_utf8_lossy(body)));
     let text = reply.error.chars().take(300).collect();
@@ -203,13 +176,13 @@ fn refused(host: IpAddr, status: StatusCode, body: &[u8]) -> AgentError {
     AgentError::Refused { address: host.to_string(), status, text }
 }
 
-async fn ask(address: (IpAddr, u16), trust: &Trust, request: Request<'_>, limit: Duration) -> Result<Reply, AgentError> {
+async fn send(address: (IpAddr, u16), trust: &Trust, request: Request<'_>, deadline: Duration) -> Result<Reply, AgentError> {
     let address = std::net::SocketAddr::from(address);
-    let broken = |why: &dyn std::fmt::Display| AgentError::Broken { address: address.to_string(), why: why.to_string() };
-    let conversation = async {
+    let broken = |cause: &dyn std::fmt::Display| AgentError::Broken { address: address.to_string(), why: cause.to_string() };
+    let exchange = async {
         let tls = (trust.connector().clone(), ServerName::from(address.ip()));
         let connection = Connection::open(address, Some(tls)).await.map_err(|error| broken(&error))?;
         connection.send(&address.to_string(), request).await.map_err(|error| broken(&error))
     };
-    timeout(limit, conversation).await.unwrap_or_else(|_| Err(AgentError::Timeout(address.to_string())))
+    timeout(deadline, exchange).await.unwrap_or_else(|_| Err(AgentError::Timeout(address.to_string())))
 }

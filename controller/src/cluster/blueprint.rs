@@ -10,68 +10,61 @@ use kube::ResourceExt as _;
 use regent_core::Settings;
 use regent_core::settings::Durability;
 
-use crate::inject::{Facts, KnownImage, Refusal, Repoint, Subject, stand_in};
+pub use crate::compat::cluster_blueprint::*;
+use crate::inject::{Facts, KnownImage, Refusal, Repoint, Subject, set_placeholder_uid};
 use crate::names::{self, ClusterName};
 
-/// Who leads clients to the primary, and how.
+/// Inputs for the agents' Role and RoleBinding.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Needs {
+pub struct RbacNeeds {
     /// Service accounts of the pods.
     pub accounts: BTreeSet<String>,
-    /// Their ways.
+    /// The routing modes (`regent.dev/repoint`) of the pods.
     pub ways: BTreeSet<Repoint>,
 }
 
-/// A cluster to be.
+/// The desired state of a cluster.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Blueprint {
-    /// Its namespace.
     pub namespace: String,
     /// The StatefulSet.
     pub owner: OwnerReference,
-    /// Its name.
     pub cluster: ClusterName,
     /// Port of the database.
     pub port: u16,
     /// How clients find the primary.
     pub repoint: Repoint,
-    /// What its pods need rights for: more than one of each while a change of them is rolled out.
-    pub needs: Needs,
-    /// The set's own Service, by which members are named; `None`: the one that is made for them.
+    /// The permissions that its pods need. During a rollout, this covers both old and new pods.
+    pub needs: RbacNeeds,
+    /// The StatefulSet's `serviceName`, which gives members their DNS names. `None`: Regent's peer Service.
     pub service: Option<String>,
-    /// For people: what of the pod template counts for nothing.
+    /// User-facing warnings about ignored parts of the pod template.
     pub warnings: Vec<String>,
-    /// Labels that its pods have.
+    /// The pods' labels.
     pub labels: BTreeMap<String, String>,
-    /// How many pods there shall be.
     pub replicas: i32,
-    /// So long a pod must have been ready before a roll-out ends the next one, seconds; `None`: its owner ends them.
+    /// `minReadySeconds` of a rollout. `None` with the `OnDelete` strategy.
     pub min_ready: Option<i32>,
-    /// So many pods a roll-out may end at once.
+    /// `maxUnavailable`: how many pods a rollout may stop at once.
     pub ends_at_once: i32,
-    /// Whether the cluster would rather stop than acknowledge a write that only one member has.
+    /// Whether durability is `strict`: a write that only one member has is never acknowledged.
     pub strict: bool,
-    /// Number of the first pod.
+    /// The first pod's ordinal.
     pub first: i32,
-    /// Whether the volumes outlive the StatefulSet. What belongs to the data must then outlive it as well.
+    /// Whether the volumes outlive the StatefulSet. Objects tied to the data must then outlive it too.
     pub keeps_volumes: bool,
-    /// Whether a pod's volume goes when the StatefulSet gets smaller.
+    /// Whether a scale-down deletes the removed pods' volumes.
     pub drops_volumes: bool,
-    /// Whether all pods have the same folder for their data.
+    /// Whether all pods share one data directory.
     pub shares_volume: bool,
 }
 
-/// The account of pods that name none.
+/// The service account of pods that specify none.
 pub const SHARED_ACCOUNT: &str = "default";
 
-// === impl Blueprint ===
-
 impl Blueprint {
-    /// Reads the StatefulSet; `None` if it does not ask for injection, or is that of a witness.
-    ///
-    /// # Errors
-    /// When its pods would be refused.
-    pub fn of(set: &StatefulSet, known: &[KnownImage]) -> Result<Option<Self>, Refusal> {
+    /// `None` if the StatefulSet does not enable injection, or runs a witness. Fails if the webhook would refuse its pods.
+    pub fn of(set: &StatefulSet, images: &[KnownImage]) -> Result<Option<Self>, Refusal> {
         let (Some(spec), Some(name), Some(uid)) = (&set.spec, &set.metadata.name, &set.metadata.uid) else { return Ok(None) };
         let template = spec.template.metadata.clone().unwrap_or_default();
         let mut labels = template.labels.unwrap_or_default();
@@ -82,15 +75,15 @@ impl Blueprint {
         let annotations = template.annotations.unwrap_or_default();
         let claims = spec.volume_claim_templates.iter().flatten();
         let claims: Vec<String> = claims.filter_map(|claim| claim.metadata.name.clone()).collect();
-        // Who its pods run as may be for Kubernetes to say, and concerns no object here.
+        // The platform may assign the pods' user. No object here depends on it, so a placeholder is enough.
         let mut with_user = pod.clone();
-        stand_in(&mut with_user);
+        set_placeholder_uid(&mut with_user);
         let subject = Subject { owner: name, labels: &labels, annotations: &annotations, spec: &with_user, claims: &claims };
-        let facts = Facts::of(subject, known)?;
+        let facts = Facts::of(subject, images)?;
         labels.insert(names::CLUSTER.to_owned(), facts.cluster.to_string());
         let service = spec.service_name.clone().filter(|name| !name.is_empty() && *name != facts.cluster.peers());
         let strategy = spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref());
-        let rolls = strategy != Some("OnDelete");
+        let is_rolling = strategy != Some("OnDelete");
         let retention = spec.persistent_volume_claim_retention_policy.as_ref();
         Ok(Some(Self {
             namespace: set.metadata.namespace.clone().unwrap_or_default(),
@@ -103,14 +96,14 @@ impl Blueprint {
             },
             cluster: facts.cluster,
             port: facts.port,
-            needs: Needs { accounts: BTreeSet::from([account(pod)]), ways: BTreeSet::from([facts.repoint]) },
+            needs: RbacNeeds { accounts: BTreeSet::from([service_account(pod)]), ways: BTreeSet::from([facts.repoint]) },
             repoint: facts.repoint,
             service,
             warnings: facts.warnings,
             labels,
             replicas: spec.replicas.unwrap_or(1),
-            min_ready: rolls.then(|| spec.min_ready_seconds.unwrap_or(0)),
-            ends_at_once: ends_at_once(set, spec.replicas.unwrap_or(1)),
+            min_ready: is_rolling.then(|| spec.min_ready_seconds.unwrap_or(0)),
+            ends_at_once: max_unavailable(set, spec.replicas.unwrap_or(1)),
             strict: facts.settings.as_deref().is_some_and(is_strict),
             first: spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0),
             keeps_volumes: retention.and_then(|policy| policy.when_deleted.as_deref()) != Some("Delete"),
@@ -119,26 +112,26 @@ impl Blueprint {
         }))
     }
 
-    /// The same, with the rights of the pods that there are: any of them may become the primary before it is replaced.
+    /// Adds the permissions that existing pods need: any of them may become primary before it is replaced.
     #[must_use]
-    pub fn with_rights_of(mut self, pods: &[Pod]) -> Self {
+    pub fn with_rbac_for(mut self, pods: &[Pod]) -> Self {
         for pod in pods.iter().filter(|pod| !names::is_witness(pod.labels())) {
-            self.needs.accounts.extend(pod.spec.as_ref().map(account));
+            self.needs.accounts.extend(pod.spec.as_ref().map(service_account));
             self.needs.ways.extend(Repoint::of(pod.metadata.annotations.as_ref()));
         }
         self
     }
 }
 
-/// As Kubernetes counts: a share is rounded up.
-fn ends_at_once(set: &StatefulSet, replicas: i32) -> i32 {
+/// Rounds a percentage up, as Kubernetes does.
+fn max_unavailable(set: &StatefulSet, replicas: i32) -> i32 {
     let strategy =
         set.spec.as_ref().and_then(|spec| spec.update_strategy.as_ref()?.rolling_update.as_ref()?.max_unavailable.clone());
     match strategy {
         None => 1,
         Some(IntOrString::Int(number)) => number,
-        Some(IntOrString::String(share)) => {
-            let percent: i32 = share.trim_end_matches('%').parse().unwrap_or(0);
+        Some(IntOrString::String(text)) => {
+            let percent: i32 = text.trim_end_matches('%').parse().unwrap_or(0);
             replicas.saturating_mul(percent).saturating_add(99) / 100
         }
     }
@@ -148,7 +141,7 @@ fn is_strict(settings: &str) -> bool {
     serde_json::from_str::<Settings>(settings).is_ok_and(|settings| settings.durability == Durability::Strict)
 }
 
-fn account(pod: &PodSpec) -> String {
+fn service_account(pod: &PodSpec) -> String {
     pod.service_account_name.clone().filter(|name| !name.is_empty()).unwrap_or_else(|| SHARED_ACCOUNT.to_owned())
 }
 
@@ -159,12 +152,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_share_of_a_roll_out_is_rounded_up_as_kubernetes_does() {
-        let ends = |most: serde_json::Value| {
-            let strategy = json!({ "rollingUpdate": { "maxUnavailable": most } });
+    fn max_unavailable_percentage_is_rounded_up() {
+        let pods = |value: serde_json::Value| {
+            let strategy = json!({ "rollingUpdate": { "maxUnavailable": value } });
             let spec = json!({ "serviceName": "c", "selector": {}, "template": {}, "updateStrategy": strategy });
-            ends_at_once(&serde_json::from_value(json!({ "metadata": {}, "spec": spec })).unwrap(), 3)
+            max_unavailable(&serde_json::from_value(json!({ "metadata": {}, "spec": spec })).unwrap(), 3)
         };
-        assert_eq!([json!(null), json!(1), json!(2), json!("33%"), json!("34%"), json!("100%")].map(ends), [1, 1, 2, 1, 2, 3]);
+        assert_eq!([json!(null), json!(1), json!(2), json!("33%"), json!("34%"), json!("100%")].map(pods), [1, 1, 2, 1, 2, 3]);
     }
 }

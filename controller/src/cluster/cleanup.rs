@@ -17,90 +17,89 @@ use serde_json::json;
 use super::agents;
 use super::api::Objects;
 use super::blueprint::Blueprint;
-use super::janitor::{Stale, emptied, newer, seen, stale, target};
-use super::members::{Leaving, Role, View};
-use super::objects::{Kind, Seen};
+use super::janitor::{Stale, emptied, epoch_of_slice, newer, stale_reason, target};
+use super::members::{Removal, Role, View};
+use super::objects::{EpochMark, Kind};
+use super::ownership::{Ownership, ownership};
 use super::reconciler::Reconciler;
-use super::standing::{Standing, standing};
+use super::routing;
 use super::trust::Trust;
 use super::unjoined;
-use super::way;
 use crate::client::{ApiError, call};
 use crate::events::Note;
 use crate::names;
 
-/// A cluster that nothing happens to is looked at this often: a replica that left its stream tells nobody.
-const CALM: Duration = Duration::from_secs(15);
-/// While members have to leave, or a replica may have lost its stream.
-const SOON: Duration = Duration::from_secs(2);
+/// An idle cluster is polled, because no event reports that a replica has stopped streaming.
+const IDLE_REQUEUE: Duration = Duration::from_secs(15);
+/// Used while members must be removed, or a replica may have stopped streaming.
+const FAST_REQUEUE: Duration = Duration::from_secs(2);
 /// A pod younger than this probably starts to stream soon, and Kubernetes has no event for that.
-const NEW_POD: SignedDuration = SignedDuration::from_mins(2);
-/// After a lost race.
-const RACED: Duration = Duration::from_millis(300);
-/// Agents that are asked for a view before the look goes on without.
-const ASKED: usize = 3;
+const NEW_POD_AGE: SignedDuration = SignedDuration::from_mins(2);
+const CONFLICT_REQUEUE: Duration = Duration::from_millis(300);
+/// How many agents are asked for the cluster view before the reconcile continues without one.
+const MAX_POLLED: usize = 3;
 
-/// What became of a slice's endpoint.
+/// The outcome of checking a slice's endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Swept {
+enum SliceOutcome {
     Kept,
     Emptied,
-    /// Its pod is gone from the API, and serves.
-    Lingers,
+    /// The pod object is gone, but its server is still the primary.
+    StillServing,
 }
 
 impl Reconciler {
-    pub(super) async fn tidy(&self, blueprint: &Blueprint, notes: &mut Vec<Note>) -> Result<Option<Duration>, ApiError> {
+    pub(super) async fn clean_up(&self, blueprint: &Blueprint, notes: &mut Vec<Note>) -> Result<Option<Duration>, ApiError> {
         let slices = self.slices(blueprint).await?;
-        let newest = slices.iter().map(seen).fold(None, newer);
+        let newest = slices.iter().map(epoch_of_slice).fold(None, newer);
         let service = self.primary_service(blueprint).await?;
-        let selected = service.as_ref().and_then(|service| way::selected(service, newest.as_ref()));
+        let selected = service.as_ref().and_then(|service| routing::selected_pod(service, newest.as_ref()));
         let trust = self.trust(blueprint).await?;
-        let (mut named, mut lingers) = (None, false);
+        let (mut slice_pod, mut still_serving) = (None, false);
         for slice in &slices {
-            match self.sweep(blueprint, slice, selected.is_some(), &trust, notes).await {
-                Ok(Swept::Emptied) => {}
-                Ok(kept) => {
-                    lingers |= kept == Swept::Lingers;
-                    named = named.or_else(|| target(slice));
+            match self.clean_slice(blueprint, slice, selected.is_some(), &trust, notes).await {
+                Ok(SliceOutcome::Emptied) => {}
+                Ok(outcome) => {
+                    still_serving |= outcome == SliceOutcome::StillServing;
+                    slice_pod = slice_pod.or_else(|| target(slice));
                 }
-                Err(error) if error.is_conflict() => return Ok(Some(RACED)),
+                Err(error) if error.is_conflict() => return Ok(Some(CONFLICT_REQUEUE)),
                 Err(error) => return Err(error),
             }
         }
         if let Some(service) = &service {
-            match self.steer(blueprint, service, newest.as_ref()).await {
-                Err(error) if error.is_conflict() => return Ok(Some(RACED)),
-                steered => steered?,
+            match self.set_selector(blueprint, service, newest.as_ref()).await {
+                Err(error) if error.is_conflict() => return Ok(Some(CONFLICT_REQUEUE)),
+                result => result?,
             }
-            self.remember(blueprint, service, newer(newest, way::told(service))).await?;
+            self.record_epoch(blueprint, service, newer(newest, routing::service_epoch(service))).await?;
         }
         let pods = self.pods(blueprint).await?;
-        let view = self.view(&pods, &trust, selected.or_else(|| named.map(|(name, _)| name))).await;
+        let view = self.view(&pods, &trust, selected.or_else(|| slice_pod.map(|(name, _)| name))).await;
         // A selector names no uid: the pod may be another one of that name.
-        let there = |name: &str| view.as_ref().is_none_or(|view| view.is_primary(name));
+        let is_primary = |name: &str| view.as_ref().is_none_or(|view| view.is_primary(name));
         let uid = |name: &str| pods.iter().find(|pod| pod.name_any() == name)?.metadata.uid.as_deref();
-        let primary = selected.map_or_else(|| named.map(|(_, uid)| uid), |name| uid(name).filter(|_| there(name)));
-        let doubts = self.label(&pods, view.as_ref(), primary).await?;
-        let led = view.as_ref().is_some_and(|view| view.leader.is_some());
-        if led {
-            self.doubts.end(&blueprint.owner.uid);
+        let primary = selected.map_or_else(|| slice_pod.map(|(_, uid)| uid), |name| uid(name).filter(|_| is_primary(name)));
+        let roles_pending = self.label_roles(&pods, view.as_ref(), primary).await?;
+        let has_leader = view.as_ref().is_some_and(|view| view.leader.is_some());
+        if has_leader {
+            self.grace.reset(&blueprint.owner.uid);
         }
-        if led || self.doubts.lasts(&blueprint.owner.uid, Instant::now()) {
-            notes.extend(unjoined::note(&pods, view.as_ref(), Timestamp::now()));
+        if has_leader || self.grace.has_expired(&blueprint.owner.uid, Instant::now()) {
+            notes.extend(unjoined::warning(&pods, view.as_ref(), Timestamp::now()));
         }
-        let shrinks = match &view {
+        let is_shrinking = match &view {
             Some(view) => {
-                self.guard(blueprint, view).await?;
-                let leaving = self.leaving(blueprint, view).await?;
+                self.update_budget(blueprint, view).await?;
+                let leaving = self.next_removal(blueprint, view).await?;
                 self.shrink(blueprint, (view, leaving), &pods, &trust, notes).await
             }
             None => false,
         };
-        Ok(Some(if shrinks || doubts || lingers { SOON } else { CALM }))
+        Ok(Some(if is_shrinking || roles_pending || still_serving { FAST_REQUEUE } else { IDLE_REQUEUE }))
     }
 
-    /// Whom to believe, by the cluster's founding record.
+    /// Loads the cluster's CA from its bootstrap record.
     async fn trust(&self, blueprint: &Blueprint) -> Result<Trust, ApiError> {
         let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), &blueprint.namespace);
         let name = blueprint.cluster.shared();
@@ -112,16 +111,21 @@ impl Reconciler {
         let api: Api<Service> = Api::namespaced(self.client.clone(), &blueprint.namespace);
         let name = blueprint.cluster.primary();
         let service = call(format!("read Service {name}"), api.get_opt(&name)).await?;
-        Ok(service.filter(|service| standing(&service.metadata, blueprint) == Standing::Ours))
+        Ok(service.filter(|service| ownership(&service.metadata, blueprint) == Ownership::Ours))
     }
 
-    /// Gives the primary Service the selector that fits, in the version that was read: an agent that writes meanwhile wins.
-    async fn steer(&self, blueprint: &Blueprint, service: &Service, slices: Option<&Seen>) -> Result<(), ApiError> {
-        let Some(wanted) = way::selector(blueprint.repoint, &blueprint.cluster, service, slices) else { return Ok(()) };
-        let found = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-        let gone = found.into_iter().flat_map(|found| found.keys()).map(|name| (name.clone(), None));
+    /// Updates the primary Service's selector. The write checks the resourceVersion, so an agent's concurrent write wins.
+    async fn set_selector(
+        &self,
+        blueprint: &Blueprint,
+        service: &Service,
+        slice_epoch: Option<&EpochMark>,
+    ) -> Result<(), ApiError> {
+        let Some(desired) = routing::selector(blueprint.repoint, &blueprint.cluster, service, slice_epoch) else { return Ok(()) };
+        let current = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+        let removals = current.into_iter().flat_map(|current| current.keys()).map(|name| (name.clone(), None));
         let selector: BTreeMap<String, Option<String>> =
-            gone.chain(wanted.into_iter().map(|(name, value)| (name, Some(value)))).collect();
+            removals.chain(desired.into_iter().map(|(name, value)| (name, Some(value)))).collect();
         let metadata = json!({ "resourceVersion": service.metadata.resource_version });
         let patch = json!({ "metadata": metadata, "spec": { "selector": selector } });
         let api: Api<Service> = Api::namespaced(self.client.clone(), &blueprint.namespace);
@@ -139,74 +143,74 @@ impl Reconciler {
             let name = blueprint.cluster.slice(family);
             slices.extend(call(format!("read EndpointSlice {name}"), api.get_opt(&name)).await?);
         }
-        slices.retain(|slice| standing(&slice.metadata, blueprint) == Standing::Ours);
+        slices.retain(|slice| ownership(&slice.metadata, blueprint) == Ownership::Ours);
         Ok(slices)
     }
 
-    /// Empties the slice if its pod is gone, or is `overtaken` by the Service's selector. The slice was read before the pod, and is
-    /// written only in that version: an agent that writes meanwhile wins.
-    async fn sweep(
+    /// Empties the slice if its pod is gone, or if the Service's selector has `superseded` it. The slice was read before the pod
+    /// and the write checks its resourceVersion, so an agent's concurrent write wins.
+    async fn clean_slice(
         &self,
         blueprint: &Blueprint,
         slice: &EndpointSlice,
-        overtaken: bool,
+        superseded: bool,
         trust: &Trust,
         notes: &mut Vec<Note>,
-    ) -> Result<Swept, ApiError> {
-        let Some((name, _)) = target(slice) else { return Ok(Swept::Kept) };
+    ) -> Result<SliceOutcome, ApiError> {
+        let Some((name, _)) = target(slice) else { return Ok(SliceOutcome::Kept) };
         let pods: Api<Pod> = Api::namespaced(self.client.clone(), &blueprint.namespace);
         let pod = call(format!("read Pod {name}"), pods.get_opt(name)).await?;
-        let overtaken = overtaken.then_some(Stale::Overtaken);
-        let Some(why) = overtaken.or_else(|| stale(slice, pod.as_ref())) else { return Ok(Swept::Kept) };
-        if matches!(why, Stale::Gone | Stale::Replaced) && self.still_serves(slice, trust, name).await {
-            tracing::info!(cluster = %blueprint.cluster, pod = name, why = why.as_str(), "endpoint kept: its server is still the primary");
-            return Ok(Swept::Lingers);
+        let superseded = superseded.then_some(Stale::Overtaken);
+        let Some(reason) = superseded.or_else(|| stale_reason(slice, pod.as_ref())) else { return Ok(SliceOutcome::Kept) };
+        if matches!(reason, Stale::Gone | Stale::Replaced) && self.still_serves(slice, trust, name).await {
+            tracing::info!(cluster = %blueprint.cluster, pod = name, why = reason.as_str(), "endpoint kept: its server is still the primary");
+            return Ok(SliceOutcome::StillServing);
         }
         let api: Api<EndpointSlice> = Api::namespaced(self.client.clone(), &blueprint.namespace);
         let params = PostParams { field_manager: Some(names::FIELD_MANAGER.to_owned()), ..PostParams::default() };
-        let what = format!("empty EndpointSlice {}", slice.name_any());
-        call(what, api.replace(&slice.name_any(), &params, &emptied(slice))).await?;
-        self.metrics.janitor.with_label_values(&[why.as_str()]).inc();
-        tracing::info!(cluster = %blueprint.cluster, pod = name, why = why.as_str(), "endpoint of the primary removed");
-        if why == Stale::Overtaken {
-            return Ok(Swept::Emptied);
+        let action = format!("empty EndpointSlice {}", slice.name_any());
+        call(action, api.replace(&slice.name_any(), &params, &emptied(slice))).await?;
+        self.metrics.janitor.with_label_values(&[reason.as_str()]).inc();
+        tracing::info!(cluster = %blueprint.cluster, pod = name, why = reason.as_str(), "endpoint of the primary removed");
+        if reason == Stale::Overtaken {
+            return Ok(SliceOutcome::Emptied);
         }
         let text = format!(
             "the primary Service pointed to pod {name}, which is {}: endpoint removed until a primary publishes itself",
-            why.as_str()
+            reason.as_str()
         );
         notes.push(Note::warning("EndpointRemoved", "Tidy", text));
-        Ok(Swept::Emptied)
+        Ok(SliceOutcome::Emptied)
     }
 
-    /// A pod that is deleted by force, or with its node's object, may run on; its agent can write no slice any more.
+    /// A pod may keep running after a forced deletion, or that of its Node. Its agent can no longer write the slice.
     async fn still_serves(&self, slice: &EndpointSlice, trust: &Trust, name: &str) -> bool {
         let address = slice.endpoints.first().and_then(|endpoint| endpoint.addresses.first());
         let Some(Ok(address)) = address.map(|address| address.parse::<IpAddr>()) else { return false };
-        agents::serves(address, self.agent_port, trust, &slice.namespace().unwrap_or_default(), name).await
+        agents::is_primary(address, self.agent_port, trust, &slice.namespace().unwrap_or_default(), name).await
     }
 
-    /// Lets drains take a pod only while each has a copy of the data.
-    async fn guard(&self, blueprint: &Blueprint, view: &View) -> Result<(), ApiError> {
+    /// Allows evictions only while every member has a copy of the data.
+    async fn update_budget(&self, blueprint: &Blueprint, view: &View) -> Result<(), ApiError> {
         let objects = Objects::new(self.client.clone(), &blueprint.namespace);
-        let Some(found) = objects.get(Kind::PodDisruptionBudget, &blueprint.cluster.shared()).await? else { return Ok(()) };
+        let Some(budget) = objects.get(Kind::PodDisruptionBudget, &blueprint.cluster.shared()).await? else { return Ok(()) };
         let evictable = view.evictable(&blueprint.owner.name, blueprint.first, blueprint.replicas);
-        if standing(&found.metadata, blueprint) == Standing::Ours && found.data["spec"]["maxUnavailable"] != evictable {
+        if ownership(&budget.metadata, blueprint) == Ownership::Ours && budget.data["spec"]["maxUnavailable"] != evictable {
             objects.apply(&blueprint.budget(&IntOrString::Int(evictable))).await?;
             tracing::info!(cluster = %blueprint.cluster, evictable, "disruption budget updated");
         }
         Ok(())
     }
 
-    /// Writes the newest epoch down on the Service, where it survives the slice.
-    async fn remember(&self, blueprint: &Blueprint, service: &Service, newest: Option<Seen>) -> Result<(), ApiError> {
+    /// Records the newest epoch on the Service, so that it survives the deletion of the slice.
+    async fn record_epoch(&self, blueprint: &Blueprint, service: &Service, newest: Option<EpochMark>) -> Result<(), ApiError> {
         let Some(newest) = newest else { return Ok(()) };
-        let told = |name: &str| service.annotations().get(name).cloned().unwrap_or_default();
-        let before = Seen { epoch: told(names::LAST_EPOCH), holder: told(names::LAST_HOLDER) };
+        let annotation = |name: &str| service.annotations().get(name).cloned().unwrap_or_default();
+        let before = EpochMark { epoch: annotation(names::LAST_EPOCH), holder: annotation(names::LAST_HOLDER) };
         if newer(Some(before.clone()), Some(newest.clone())) == Some(before) {
             return Ok(());
         }
-        let primary = blueprint.applied(&newest).into_iter().find(|object| object.name == blueprint.cluster.primary());
+        let primary = blueprint.to_apply(&newest).into_iter().find(|object| object.name == blueprint.cluster.primary());
         if let Some(primary) = primary {
             Objects::new(self.client.clone(), &blueprint.namespace).apply(&primary).await?;
         }
@@ -225,16 +229,16 @@ impl Reconciler {
         Ok(pods)
     }
 
-    /// What the agents know, the primary's asked first.
-    async fn view(&self, pods: &[Pod], trust: &Trust, first: Option<&str>) -> Option<View> {
+    /// Fetches the cluster view from the agents. It prefers the reply of the pod `primary`.
+    async fn view(&self, pods: &[Pod], trust: &Trust, primary: Option<&str>) -> Option<View> {
         let mut order: Vec<&Pod> = pods.iter().collect();
-        order.sort_by_key(|pod| pod.metadata.name.as_deref() != first);
-        // All at once: where nobody can be reached, a look holds up those at other clusters no longer than one call takes.
-        let asked =
-            order.into_iter().filter_map(address).take(ASKED).map(|address| agents::view(address, self.agent_port, trust));
-        let mut answers: FuturesOrdered<_> = asked.collect();
-        while let Some(answer) = answers.next().await {
-            match answer {
+        order.sort_by_key(|pod| pod.metadata.name.as_deref() != primary);
+        // Concurrent, so that an unreachable cluster delays the reconciles of others by at most one timeout.
+        let requests =
+            order.into_iter().filter_map(pod_ip).take(MAX_POLLED).map(|address| agents::view(address, self.agent_port, trust));
+        let mut replies: FuturesOrdered<_> = requests.collect();
+        while let Some(reply) = replies.next().await {
+            match reply {
                 Ok(view) => return Some(view),
                 Err(error) => tracing::debug!(%error, "no view"),
             }
@@ -242,26 +246,25 @@ impl Reconciler {
         None
     }
 
-    /// Sets role labels that differ. Advisory: a pod that is gone meanwhile, or another by now, is left alone. Returns whether some
-    /// replica is in doubt.
-    async fn label(&self, pods: &[Pod], view: Option<&View>, target: Option<&str>) -> Result<bool, ApiError> {
-        let known: Vec<(&str, &str)> =
+    /// Updates the advisory role labels, skipping deleted or replaced pods. Returns whether any role is still uncertain.
+    async fn label_roles(&self, pods: &[Pod], view: Option<&View>, primary_uid: Option<&str>) -> Result<bool, ApiError> {
+        let pod_ids: Vec<(&str, &str)> =
             pods.iter().filter_map(|pod| Some((pod.metadata.name.as_deref()?, pod.metadata.uid.as_deref()?))).collect();
-        let roles = View::roles(view, target, &known);
+        let roles = View::roles(view, primary_uid, &pod_ids);
         // A draining member becomes a replica in a few seconds.
-        let mut doubts = view.is_some_and(|view| view.members.iter().any(|member| member.draining));
+        let mut is_pending = view.is_some_and(|view| view.members.iter().any(|member| member.draining));
         for pod in pods {
             let (Some(name), Some(uid)) = (pod.metadata.name.as_deref(), pod.metadata.uid.as_deref()) else { continue };
             let Some(role) = roles.get(name).copied() else { continue };
             let before = pod.labels().get(names::ROLE).map(String::as_str);
             if role != Role::Unknown {
-                self.doubts.end(uid);
-            } else if before == Some(Role::Replica.as_str()) && !self.doubts.lasts(uid, Instant::now()) {
-                doubts = true;
+                self.grace.reset(uid);
+            } else if before == Some(Role::Replica.as_str()) && !self.grace.has_expired(uid, Instant::now()) {
+                is_pending = true;
                 continue;
             }
-            let is_new = pod.creation_timestamp().is_some_and(|created| Timestamp::now().duration_since(created.0) < NEW_POD);
-            doubts |= is_new && role == Role::Unknown && view.is_some();
+            let is_new = pod.creation_timestamp().is_some_and(|created| Timestamp::now().duration_since(created.0) < NEW_POD_AGE);
+            is_pending |= is_new && role == Role::Unknown && view.is_some();
             let role = role.as_str();
             if before == Some(role) {
                 continue;
@@ -270,12 +273,12 @@ impl Reconciler {
             let patch = json!({ "metadata": { "uid": uid, "labels": { names::ROLE: role } } });
             match call(format!("label Pod {name}"), api.patch(name, &PatchParams::default(), &Patch::Merge(patch))).await {
                 Ok(_) => tracing::info!(pod = name, role, "labelled"),
-                // 422: another pod has its name, and a uid never changes.
+                // 422: the pod was replaced, and the patch cannot change a UID.
                 Err(error) if error.is_conflict() || matches!(error.code(), Some(404 | 422)) => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(doubts)
+        Ok(is_pending)
     }
 
     /// Whether a witness is meant to run.
@@ -286,46 +289,46 @@ impl Reconciler {
     }
 
     /// Beside two database members a stopped witness stays a member: its removal would gain nothing, and allow drains.
-    async fn leaving(&self, blueprint: &Blueprint, view: &View) -> Result<Leaving, ApiError> {
-        Ok(match view.witness().filter(|_| view.outgrew_witness(blueprint.replicas)) {
-            Some(witness) if !self.wants_witness(blueprint).await? => Leaving::Now(witness.clone()),
-            _ => view.leaving(&blueprint.owner.name, blueprint.first, blueprint.replicas),
+    async fn next_removal(&self, blueprint: &Blueprint, view: &View) -> Result<Removal, ApiError> {
+        Ok(match view.witness().filter(|_| view.can_drop_witness(blueprint.replicas)) {
+            Some(witness) if !self.wants_witness(blueprint).await? => Removal::Now(witness.clone()),
+            _ => view.next_removal(&blueprint.owner.name, blueprint.first, blueprint.replicas),
         })
     }
 
-    /// Takes one member out whose pod will not come back. Returns whether there are more to come.
+    /// Removes one member whose pod will not return. Returns whether removals may still be pending.
     async fn shrink(
         &self,
         blueprint: &Blueprint,
-        (view, leaving): (&View, Leaving),
+        (view, removal): (&View, Removal),
         pods: &[Pod],
         trust: &Trust,
         notes: &mut Vec<Note>,
     ) -> bool {
-        let member = match leaving {
-            Leaving::Nobody => return false,
-            Leaving::Later(why) => {
+        let member = match removal {
+            Removal::Nobody => return false,
+            Removal::Later(why) => {
                 tracing::info!(cluster = %blueprint.cluster, why, "member removal pending");
-                // A new leader is there in a moment, if a majority is.
-                if view.leader.is_none() && self.doubts.lasts(&blueprint.owner.uid, Instant::now()) {
+                // With a quorum, a new leader is elected within the grace period.
+                if view.leader.is_none() && self.grace.has_expired(&blueprint.owner.uid, Instant::now()) {
                     let text = "cannot remove members, because the others have no majority without them: restore the replica \
                         count, wait until `regentctl list` shows all members, and scale down again";
                     notes.push(Note::warning("MemberNotRemoved", "Scale", text.to_owned()));
                 }
                 return true;
             }
-            Leaving::Now(member) => member,
+            Removal::Now(member) => member,
         };
-        // Kubernetes ends one pod after the other, and may yet be asked to stop: who runs leaves by itself.
+        // Kubernetes stops pods one by one, and the scale-down may still be cancelled. A running member leaves by itself.
         if pods.iter().any(|pod| pod.name_any() == member.name && pod.metadata.deletion_timestamp.is_none()) {
             return true;
         }
         let leader = view.members.iter().find(|member| Some(member.id) == view.leader);
         let leader = leader.and_then(|leader| pods.iter().find(|pod| pod.metadata.name.as_deref() == Some(leader.name.as_str())));
-        let Some(host) = leader.and_then(address) else { return true };
+        let Some(host) = leader.and_then(pod_ip) else { return true };
         let tokens = self.tokens.all(&blueprint.namespace, &blueprint.cluster);
         match agents::remove(host, self.agent_port, trust, member.id, tokens).await {
-            Ok(()) => notes.push(Note::news(
+            Ok(()) => notes.push(Note::normal(
                 "MemberRemoved",
                 "Scale",
                 format!("member {} ({}) left the cluster: the StatefulSet was scaled down", member.id, member.name),
@@ -343,7 +346,6 @@ impl Reconciler {
     }
 }
 
-/// Where a pod's agent answers.
-fn address(pod: &Pod) -> Option<IpAddr> {
+fn pod_ip(pod: &Pod) -> Option<IpAddr> {
     pod.status.as_ref()?.pod_ip.as_deref()?.parse().ok()
 }

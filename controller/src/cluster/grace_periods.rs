@@ -5,27 +5,23 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// So long a replica without a stream stays one.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// A doubt that nobody repeats is forgotten.
-const FORGET: Duration = Duration::from_secs(60);
+/// How long a replica that is not streaming keeps its role.
+const GRACE_PERIOD: Duration = Duration::from_secs(3);
+const ENTRY_TTL: Duration = Duration::from_secs(60);
 
-/// Since when each pod, or a whole StatefulSet, by its uid, has been in doubt.
+/// When each grace period started, by the UID of a pod or StatefulSet.
 #[derive(Debug, Default)]
 pub(super) struct GracePeriods(Mutex<HashMap<String, Instant>>);
 
-// === impl GracePeriods ===
-
 impl GracePeriods {
-    /// Whether this pod is no replica any more, and not only for a moment.
-    pub(super) fn lasts(&self, uid: &str, now: Instant) -> bool {
-        let mut doubts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        doubts.retain(|_, since| now.duration_since(*since) < FORGET);
-        now.duration_since(*doubts.entry(uid.to_owned()).or_insert(now)) >= PATIENCE
+    /// Whether the grace period of `uid` is over. The first call starts it.
+    pub(super) fn has_expired(&self, uid: &str, now: Instant) -> bool {
+        let mut started = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        started.retain(|_, since| now.duration_since(*since) < ENTRY_TTL);
+        now.duration_since(*started.entry(uid.to_owned()).or_insert(now)) >= GRACE_PERIOD
     }
 
-    /// It receives.
-    pub(super) fn end(&self, uid: &str) {
+    pub(super) fn reset(&self, uid: &str) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
     }
 }
@@ -35,12 +31,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_that_does_not_receive_for_a_moment_stays_one() {
-        let (doubts, begun) = (GracePeriods::default(), Instant::now());
-        let at = |ms: u64| begun + Duration::from_millis(ms);
-        assert!(!doubts.lasts("u1", at(0)) && !doubts.lasts("u1", at(2900)));
-        assert!(doubts.lasts("u1", at(3000)));
-        doubts.end("u1");
-        assert!(!doubts.lasts("u1", at(3100)));
+    fn replica_keeps_its_role_during_the_grace_period() {
+        let (grace, started) = (GracePeriods::default(), Instant::now());
+        let at = |ms: u64| started + Duration::from_millis(ms);
+        assert!(!grace.has_expired("u1", at(0)) && !grace.has_expired("u1", at(2900)));
+        assert!(grace.has_expired("u1", at(3000)));
+        grace.reset("u1");
+        assert!(!grace.has_expired("u1", at(3100)));
     }
 }

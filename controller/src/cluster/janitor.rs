@@ -4,28 +4,27 @@
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
-use super::objects::Seen;
+use super::objects::EpochMark;
+pub use crate::compat::cluster_janitor::*;
 use crate::names;
 
-/// Why an endpoint must go.
+/// Why an endpoint must be removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stale {
     /// There is no such pod.
     Gone,
-    /// A pod of that name is there, another one.
+    /// The pod was recreated under the same name.
     Replaced,
-    /// It has ended.
+    /// The pod has terminated.
     Ended,
-    /// Its address is another, and the old one may be anybody's.
+    /// The pod's IP changed, and another pod may have the old one.
     Moved,
     /// The Service's selector names a newer primary.
     Overtaken,
 }
 
-// === impl Stale ===
-
 impl Stale {
-    /// The word for metrics.
+    /// The metric label value.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -38,17 +37,16 @@ impl Stale {
     }
 }
 
-/// Name and uid of the pod that the slice names.
+/// Name and UID of the pod that the slice points to.
 #[must_use]
 pub fn target(slice: &EndpointSlice) -> Option<(&str, &str)> {
     let target = slice.endpoints.first()?.target_ref.as_ref()?;
     Some((target.name.as_deref()?, target.uid.as_deref()?))
 }
 
-/// Whether the slice's endpoint must go, `pod` being what is there under its target's name. An endpoint without target is not
-/// ours to judge.
+/// Why the slice's endpoint is stale. `pod` is the current pod with the target's name. Ignores an endpoint without a target.
 #[must_use]
-pub fn stale(slice: &EndpointSlice, pod: Option<&Pod>) -> Option<Stale> {
+pub fn stale_reason(slice: &EndpointSlice, pod: Option<&Pod>) -> Option<Stale> {
     let (_, uid) = target(slice)?;
     let Some(pod) = pod else { return Some(Stale::Gone) };
     if pod.metadata.uid.as_deref() != Some(uid) {
@@ -58,33 +56,32 @@ pub fn stale(slice: &EndpointSlice, pod: Option<&Pod>) -> Option<Stale> {
     if matches!(status.and_then(|status| status.phase.as_deref()), Some("Failed" | "Succeeded")) {
         return Some(Stale::Ended);
     }
-    let listed = status.and_then(|status| status.pod_ips.as_deref()).unwrap_or_default();
+    let pod_ips = status.and_then(|status| status.pod_ips.as_deref()).unwrap_or_default();
     let addresses: Vec<&str> =
-        listed.iter().map(|entry| entry.ip.as_str()).chain(status.and_then(|status| status.pod_ip.as_deref())).collect();
-    let named = slice.endpoints.iter().flat_map(|endpoint| &endpoint.addresses);
-    // A pod that has no address yet says nothing against the slice.
-    let moved = !addresses.is_empty() && named.into_iter().any(|address| !addresses.contains(&address.as_str()));
+        pod_ips.iter().map(|entry| entry.ip.as_str()).chain(status.and_then(|status| status.pod_ip.as_deref())).collect();
+    let endpoint_ips = slice.endpoints.iter().flat_map(|endpoint| &endpoint.addresses);
+    // A pod without an IP yet does not make the slice stale.
+    let moved = !addresses.is_empty() && endpoint_ips.into_iter().any(|address| !addresses.contains(&address.as_str()));
     moved.then_some(Stale::Moved)
 }
 
-/// The slice without endpoints; everything else, resourceVersion, epoch and holder included, is as it was.
+/// The slice without endpoints. Everything else is unchanged, including resourceVersion, epoch and holder.
 #[must_use]
 pub fn emptied(slice: &EndpointSlice) -> EndpointSlice {
     EndpointSlice { endpoints: Vec::new(), ..slice.clone() }
 }
 
-/// Epoch and holder of a slice.
 #[must_use]
-pub fn seen(slice: &EndpointSlice) -> Option<Seen> {
+pub fn epoch_of_slice(slice: &EndpointSlice) -> Option<EpochMark> {
     let annotations = slice.metadata.annotations.as_ref()?;
     let holder = annotations.get(names::HOLDER).cloned().unwrap_or_default();
-    Some(Seen { epoch: annotations.get(names::EPOCH)?.clone(), holder })
+    Some(EpochMark { epoch: annotations.get(names::EPOCH)?.clone(), holder })
 }
 
-/// The newer of two; what is no number is older than everything.
+/// The one with the newer epoch. A non-numeric epoch is the oldest.
 #[must_use]
-pub fn newer(a: Option<Seen>, b: Option<Seen>) -> Option<Seen> {
-    let number = |seen: &Option<Seen>| seen.as_ref().and_then(|seen| seen.epoch.parse::<u64>().ok());
+pub fn newer(a: Option<EpochMark>, b: Option<EpochMark>) -> Option<EpochMark> {
+    let number = |mark: &Option<EpochMark>| mark.as_ref().and_then(|mark| mark.epoch.parse::<u64>().ok());
     if number(&b) > number(&a) { b } else { a }
 }
 
@@ -107,27 +104,27 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_goes_exactly_when_its_pod_is_no_longer_there() {
-        let named = slice(&["10.0.0.1"], "u1");
-        let here = json!({ "phase": "Running", "podIP": "10.0.0.1", "podIPs": [{ "ip": "10.0.0.1" }, { "ip": "fd00::1" }] });
+    fn endpoint_is_stale_only_if_its_pod_is_gone_replaced_ended_or_moved() {
+        let primary_slice = slice(&["10.0.0.1"], "u1");
+        let running = json!({ "phase": "Running", "podIP": "10.0.0.1", "podIPs": [{ "ip": "10.0.0.1" }, { "ip": "fd00::1" }] });
         let table = [
             (None, Some(Stale::Gone)),
-            (Some(pod("u1", here.clone())), None),
-            (Some(pod("u2", here)), Some(Stale::Replaced)),
+            (Some(pod("u1", running.clone())), None),
+            (Some(pod("u2", running)), Some(Stale::Replaced)),
             (Some(pod("u1", json!({ "phase": "Failed", "podIP": "10.0.0.1" }))), Some(Stale::Ended)),
             (Some(pod("u1", json!({ "phase": "Running", "podIP": "10.0.0.2" }))), Some(Stale::Moved)),
             (Some(pod("u1", json!({ "phase": "Pending" }))), None),
         ];
-        for (found, verdict) in table {
-            assert_eq!(stale(&named, found.as_ref()), verdict, "{found:?}");
+        for (current, expected) in table {
+            assert_eq!(stale_reason(&primary_slice, current.as_ref()), expected, "{current:?}");
         }
     }
 
     #[test]
-    fn a_pod_that_ends_slowly_keeps_its_endpoint_until_its_successor_writes() {
-        let mut ending = pod("u1", json!({ "phase": "Running", "podIP": "10.0.0.1" }));
-        ending.metadata.deletion_timestamp = serde_json::from_value(json!("2026-01-01T00:00:00Z")).unwrap();
-        assert_eq!(stale(&slice(&["10.0.0.1"], "u1"), Some(&ending)), None);
+    fn terminating_pod_keeps_its_endpoint() {
+        let mut terminating = pod("u1", json!({ "phase": "Running", "podIP": "10.0.0.1" }));
+        terminating.metadata.deletion_timestamp = serde_json::from_value(json!("2026-01-01T00:00:00Z")).unwrap();
+        assert_eq!(stale_reason(&slice(&["10.0.0.1"], "u1"), Some(&terminating)), None);
     }
 
     #[test]
@@ -136,15 +133,15 @@ mod tests {
         let after = emptied(&before);
         assert!(after.endpoints.is_empty());
         assert_eq!(after.metadata, before.metadata);
-        assert_eq!(stale(&after, None), None);
+        assert_eq!(stale_reason(&after, None), None);
     }
 
     #[test]
     fn epochs_are_compared_as_numbers() {
-        let seen = |epoch: &str| Some(Seen { epoch: epoch.to_owned(), holder: String::new() });
-        assert_eq!(newer(seen("9"), seen("10")), seen("10"));
-        assert_eq!(newer(seen("10"), seen("9")), seen("10"));
-        assert_eq!(newer(seen("3"), seen("x")), seen("3"));
-        assert_eq!(newer(None, seen("1")), seen("1"));
+        let mark = |epoch: &str| Some(EpochMark { epoch: epoch.to_owned(), holder: String::new() });
+        assert_eq!(newer(mark("9"), mark("10")), mark("10"));
+        assert_eq!(newer(mark("10"), mark("9")), mark("10"));
+        assert_eq!(newer(mark("3"), mark("x")), mark("3"));
+        assert_eq!(newer(None, mark("1")), mark("1"));
     }
 }

@@ -6,24 +6,23 @@ use kube::api::{Api, ListParams};
 
 use super::api::Objects;
 use super::blueprint::Blueprint;
-use super::reconciler::{LookError, Reconciler};
+use super::reconciler::{ReconcileError, Reconciler};
 use super::secrets;
 use crate::client::call;
 use crate::events::Note;
 use crate::names;
 
 impl Reconciler {
-    /// Makes a new Secret where no copy of the old one is left, and says what is missing else. The agents give their servers the new
-    /// passwords when they start.
+    /// Regenerates the Secret if no pod has a copy, and warns otherwise. Agents apply the new passwords when they start.
     pub(super) async fn replace_secret(
         &self,
         objects: &Objects,
         blueprint: &Blueprint,
         notes: &mut Vec<Note>,
-    ) -> Result<(), LookError> {
+    ) -> Result<(), ReconcileError> {
         let name = blueprint.cluster.shared();
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &blueprint.namespace);
-        // Of any StatefulSet: one that was made anew may find the pods of the old one.
+        // Not filtered by owner: pods of the old StatefulSet may still run after it was recreated.
         let params = ListParams::default().labels(&format!("{}={}", names::CLUSTER, blueprint.cluster));
         let pods = call(format!("list pods of cluster {}", blueprint.cluster), api.list(&params)).await?;
         if let Some(pod) = pods.items.iter().find(|pod| has_secret(pod)) {
@@ -35,7 +34,7 @@ impl Reconciler {
             )));
             return Ok(());
         }
-        let content = secrets::fresh(blueprint, &self.tokens).map_err(|error| LookError::Authority(error.to_string()))?;
+        let content = secrets::generate(blueprint, &self.tokens).map_err(|error| ReconcileError::Authority(error.to_string()))?;
         if objects.create(&blueprint.secret(&content)).await? {
             notes.push(Note::warning(
                 "SecretRenewed",
@@ -53,12 +52,13 @@ impl Reconciler {
 /// Whether this pod has mounted the Secret: the kubelet mounts all volumes before the first container runs.
 fn has_secret(pod: &Pod) -> bool {
     let Some(status) = &pod.status else { return false };
-    let all = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
-    let ran =
-        all.filter_map(|container| container.state.as_ref()).any(|state| state.running.is_some() || state.terminated.is_some());
+    let containers = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
+    let has_run = containers
+        .filter_map(|container| container.state.as_ref())
+        .any(|state| state.running.is_some() || state.terminated.is_some());
     match status.phase.as_deref() {
-        None | Some("Pending") => ran,
-        // It has ended for good, and the kubelet has cleared its folder.
+        None | Some("Pending") => has_run,
+        // The pod has terminated, and the kubelet has removed its volumes.
         Some("Failed" | "Succeeded") => false,
         Some(_) => true,
     }
@@ -71,16 +71,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_has_a_copy_from_its_first_container_on() {
+    fn pod_has_the_secret_once_its_first_container_starts() {
         let has = |status| has_secret(&serde_json::from_value(json!({ "metadata": {}, "status": status })).unwrap());
-        let first = |state| {
+        let init_status = |state| {
             json!({ "phase": "Pending", "initContainerStatuses": [{
             "name": "regent-install", "image": "x", "imageID": "", "ready": false, "restartCount": 0, "state": state,
         }] })
         };
         assert!(!has(json!({})) && !has(json!({ "phase": "Pending" })));
-        assert!(!has(first(json!({ "waiting": { "reason": "PodInitializing" } }))));
-        assert!(has(first(json!({ "running": {} }))) && has(first(json!({ "terminated": { "exitCode": 0 } }))));
+        assert!(!has(init_status(json!({ "waiting": { "reason": "PodInitializing" } }))));
+        assert!(has(init_status(json!({ "running": {} }))) && has(init_status(json!({ "terminated": { "exitCode": 0 } }))));
         assert!(has(json!({ "phase": "Running" })) && has(json!({ "phase": "Unknown" })));
     }
 }

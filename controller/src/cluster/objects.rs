@@ -7,78 +7,55 @@ use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
 use super::blueprint::Blueprint;
+pub use crate::compat::cluster_objects::*;
 use crate::inject::Repoint;
 use crate::names;
 
-/// A kind of object that the controller makes.
+/// A kind of object that the controller creates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// `v1`
     Service,
-    /// `v1`
     ConfigMap,
-    /// `v1`
     Secret,
-    /// `discovery.k8s.io/v1`
     EndpointSlice,
-    /// `rbac.authorization.k8s.io/v1`
     Role,
-    /// `rbac.authorization.k8s.io/v1`
     RoleBinding,
-    /// `policy/v1`
     PodDisruptionBudget,
-    /// `v1`
     ServiceAccount,
-    /// `networking.k8s.io/v1`
     NetworkPolicy,
-    /// `apps/v1`
     StatefulSet,
-    /// `regent.dev/v1alpha1`
     Backup,
-    /// `v1`
     PersistentVolumeClaim,
-    /// `batch/v1`
     Job,
-    /// `batch/v1`
     CronJob,
-    /// `snapshot.storage.k8s.io/v1`
     VolumeSnapshot,
-    /// The same, and of no namespace.
+    /// Cluster-scoped.
     VolumeSnapshotContent,
-    /// `apps/v1`
     Deployment,
 }
 
-/// One object.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Object {
-    /// Its kind.
     pub kind: Kind,
-    /// Its name.
     pub name: String,
-    /// All of it.
+    /// The full manifest.
     pub body: Value,
 }
 
-/// The newest epoch that the controller has seen, and who holds it.
+/// An epoch and its holder, as annotated on a slice or Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen {
-    /// As the annotation says it.
+pub struct EpochMark {
     pub epoch: String,
-    /// As the annotation says it.
     pub holder: String,
 }
 
-/// Whether a member has claimed this founding record: the cluster was founded.
+/// Whether a member has claimed this bootstrap record, which means that the cluster is bootstrapped.
 #[must_use]
 pub fn is_claimed(record: &DynamicObject) -> bool {
-    record.data["data"][names::FOUNDED].as_str().is_some_and(|nonce| !nonce.is_empty())
+    record.data["data"][names::BOOTSTRAP_KEY].as_str().is_some_and(|nonce| !nonce.is_empty())
 }
 
-// === impl Kind ===
-
 impl Kind {
-    /// Group and version, as an object names them.
     #[must_use]
     pub fn api_version(self) -> &'static str {
         match self {
@@ -94,7 +71,6 @@ impl Kind {
         }
     }
 
-    /// The kind, as an object names it.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -119,10 +95,8 @@ impl Kind {
     }
 }
 
-// === impl Object ===
-
 impl Object {
-    /// The same, and it goes with nobody: where only who may delete an object may give it owners.
+    /// A copy without owner references, for platforms where setting them needs the delete permission.
     #[must_use]
     pub fn orphan(&self) -> Self {
         let mut orphan = self.clone();
@@ -131,24 +105,20 @@ impl Object {
     }
 }
 
-// === impl Seen ===
-
-impl Default for Seen {
+impl Default for EpochMark {
     fn default() -> Self {
         Self { epoch: "0".to_owned(), holder: String::new() }
     }
 }
 
-// === impl Blueprint ===
-
 impl Blueprint {
-    /// What is applied on every round. `seen` is written down on the primary Service.
+    /// The objects that every reconcile applies. `mark` is recorded on the primary Service.
     #[must_use]
-    pub fn applied(&self, seen: &Seen) -> Vec<Object> {
-        vec![self.primary(seen), self.replicas_service(), self.routers(), self.peers(), self.role(), self.binding()]
+    pub fn to_apply(&self, mark: &EpochMark) -> Vec<Object> {
+        vec![self.primary(mark), self.replicas_service(), self.routers(), self.peers(), self.role(), self.binding()]
     }
 
-    /// The budget: a drain takes so many members at a time.
+    /// The PodDisruptionBudget, which lets a drain evict `evictable` members at a time.
     #[must_use]
     pub fn budget(&self, evictable: &IntOrString) -> Object {
         let spec = json!({
@@ -159,21 +129,21 @@ impl Blueprint {
         self.object(Kind::PodDisruptionBudget, self.cluster.shared(), true, json!({ "spec": spec }))
     }
 
-    /// The founding record, empty: the first member claims it.
+    /// The empty bootstrap record. The first member claims it.
     #[must_use]
     pub fn record(&self) -> Object {
         self.object(Kind::ConfigMap, self.cluster.shared(), !self.keeps_volumes, json!({}))
     }
 
-    /// Passwords, token and CA of the peers. Nobody owns it: volumes that are kept after all would be locked without it.
+    /// Passwords, API token and peer CA. It has no owner, because retained volumes would be inaccessible without it.
     #[must_use]
     pub fn secret(&self, content: &BTreeMap<&'static str, String>) -> Object {
         self.object(Kind::Secret, self.cluster.shared(), false, json!({ "type": "Opaque", "stringData": content }))
     }
 
-    /// The primary's slice for an address family, without an endpoint, at the epoch that was seen.
+    /// The primary's empty EndpointSlice for an address family, at the epoch of `mark`.
     #[must_use]
-    pub fn slice(&self, family: &str, seen: &Seen) -> Object {
+    pub fn slice(&self, family: &str, mark: &EpochMark) -> Object {
         let address = if family == "v6" { "IPv6" } else { "IPv4" };
         let body = json!({
             "addressType": address,
@@ -184,31 +154,30 @@ impl Blueprint {
         let metadata = &mut object.body["metadata"];
         metadata["labels"]["kubernetes.io/service-name"] = json!(self.cluster.primary());
         metadata["labels"]["endpointslice.kubernetes.io/managed-by"] = json!("regent.dev");
-        metadata["annotations"] = json!({ names::EPOCH: seen.epoch, names::HOLDER: seen.holder });
+        metadata["annotations"] = json!({ names::EPOCH: mark.epoch, names::HOLDER: mark.holder });
         object
     }
 
-    /// Kind and name of everything that this cluster has, to be looked at before anything is touched. The Secret is not among
-    /// them: it is never read.
+    /// Kind and name of all the cluster's objects, for the preflight check. The Secret is omitted, because it is never read.
     #[must_use]
-    pub fn places(&self) -> Vec<(Kind, String)> {
-        let mut places: Vec<(Kind, String)> =
-            self.applied(&Seen::default()).into_iter().map(|object| (object.kind, object.name)).collect();
-        places.push((Kind::ConfigMap, self.cluster.shared()));
-        places.push((Kind::PodDisruptionBudget, self.cluster.shared()));
-        places.extend(["v4", "v6"].map(|family| (Kind::EndpointSlice, self.cluster.slice(family))));
-        places
+    pub fn object_keys(&self) -> Vec<(Kind, String)> {
+        let mut object_keys: Vec<(Kind, String)> =
+            self.to_apply(&EpochMark::default()).into_iter().map(|object| (object.kind, object.name)).collect();
+        object_keys.push((Kind::ConfigMap, self.cluster.shared()));
+        object_keys.push((Kind::PodDisruptionBudget, self.cluster.shared()));
+        object_keys.extend(["v4", "v6"].map(|family| (Kind::EndpointSlice, self.cluster.slice(family))));
+        object_keys
     }
 
-    fn primary(&self, seen: &Seen) -> Object {
-        // Its selector changes with the way in which clients are led: see `way`.
+    fn primary(&self, mark: &EpochMark) -> Object {
+        // The `routing` module sets the selector, which depends on the routing mode.
         let spec = json!({
             "type": "ClusterIP",
             "ipFamilyPolicy": "PreferDualStack",
             "ports": [{ "name": "db", "port": self.port, "targetPort": self.port, "protocol": "TCP" }],
         });
         let mut object = self.object(Kind::Service, self.cluster.primary(), true, json!({ "spec": spec }));
-        object.body["metadata"]["annotations"] = json!({ names::LAST_EPOCH: seen.epoch, names::LAST_HOLDER: seen.holder });
+        object.body["metadata"]["annotations"] = json!({ names::LAST_EPOCH: mark.epoch, names::LAST_HOLDER: mark.holder });
         object
     }
 
@@ -226,7 +195,7 @@ impl Blueprint {
         self.object(Kind::Service, self.cluster.routers(), true, json!({ "spec": spec }))
     }
 
-    /// Members find one another before they are ready.
+    /// The headless Service. Members must resolve each other before they are ready.
     fn peers(&self) -> Object {
         let port = |name: &str, port: u16| json!({ "name": name, "port": port, "targetPort": port, "protocol": "TCP" });
         let spec = json!({
@@ -240,13 +209,13 @@ impl Blueprint {
         self.object(Kind::Service, self.cluster.peers(), true, json!({ "spec": spec }))
     }
 
-    /// What the agents may do, and no more.
+    /// The agents' minimal permissions.
     fn role(&self) -> Object {
         let mut rules = vec![
             json!({ "apiGroups": ["events.k8s.io"], "resources": ["events"], "verbs": ["create", "patch"] }),
             json!({ "apiGroups": [""], "resources": ["configmaps"], "resourceNames": [self.cluster.shared()], "verbs": ["get", "update"] }),
         ];
-        // A pod that is ended asks whether its StatefulSet has a place for it still: if not, its member leaves the cluster.
+        // A terminating pod checks whether its StatefulSet still includes its ordinal. If not, its member leaves the cluster.
         rules.push(
             json!({ "apiGroups": ["apps"], "resources": ["statefulsets"], "resourceNames": [self.owner.name], "verbs": ["get"] }),
         );
@@ -256,11 +225,11 @@ impl Blueprint {
                 json!({ "apiGroups": [""], "resources": ["services"], "resourceNames": services, "verbs": ["get", "update"] }),
             );
         }
-        if self.needs.ways.iter().any(|way| *way != Repoint::ServiceSelector) {
+        if self.needs.ways.iter().any(|mode| *mode != Repoint::ServiceSelector) {
             let slices = json!([self.cluster.slice("v4"), self.cluster.slice("v6")]);
             let group = json!(["discovery.k8s.io"]);
             rules.push(json!({ "apiGroups": group, "resources": ["endpointslices"], "resourceNames": slices, "verbs": ["get", "update"] }));
-            // OpenShift asks for this where a slice names an address of its own choice.
+            // OpenShift requires this to write an arbitrary address into a slice.
             rules.push(json!({ "apiGroups": group, "resources": ["endpointslices/restricted"], "verbs": ["create"] }));
         }
         if self.needs.ways.contains(&Repoint::PodLabel) {
@@ -296,7 +265,7 @@ mod tests {
     use super::*;
     use crate::inject::KNOWN;
 
-    /// The Role of cluster `c` in this way of leading clients, without what only a cluster has.
+    /// The Role of cluster `c` for this routing mode, with only the name as metadata.
     fn role(repoint: &str) -> Value {
         let set = json!({
             "metadata": { "name": "c", "namespace": "shop", "uid": "u-1" },
@@ -316,17 +285,17 @@ mod tests {
         role
     }
 
-    /// The tests of rights on an API server use these files, so that they try what agents really get.
+    /// The RBAC tests against an API server use these files, so they must match what agents get.
     #[test]
-    fn the_roles_that_are_tested_are_those_that_agents_get() {
+    fn role_fixtures_match_the_generated_roles() {
         for repoint in ["endpointSlice", "serviceSelector", "podLabel"] {
             let path = format!("{}/../charts/tests/roles/{repoint}.json", env!("CARGO_MANIFEST_DIR"));
             let text = serde_json::to_string_pretty(&role(repoint)).unwrap() + "\n";
             if std::env::var_os("REGENT_UPDATE_ROLES").is_some() {
                 std::fs::write(&path, &text).unwrap();
             }
-            let tested = std::fs::read_to_string(&path).unwrap_or_default();
-            assert_eq!(tested, text, "write {path} anew by REGENT_UPDATE_ROLES=1, and look at the difference");
+            let fixture = std::fs::read_to_string(&path).unwrap_or_default();
+            assert_eq!(fixture, text, "write {path} anew by REGENT_UPDATE_ROLES=1, and look at the difference");
         }
     }
 }

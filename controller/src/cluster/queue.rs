@@ -1,26 +1,27 @@
 //! The reconcile queue. Pure: the time is a parameter.
 
+pub use crate::compat::cluster_queue::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// Namespace and name of a StatefulSet.
 pub type Key = (String, String);
 
-/// How much is looked at.
+/// How much a reconcile covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Depth {
-    /// Slice, labels, members.
+    /// Cleanup only: slices, role labels and members.
     Janitor,
-    /// All objects, and then the janitor's part.
+    /// All objects, then the cleanup.
     Objects,
 }
 
-/// Changes come in bursts: how long the first of one waits for the others.
-pub const GATHER: Duration = Duration::from_millis(200);
+/// Changes come in bursts. The first waits this long for the rest.
+pub const DEBOUNCE: Duration = Duration::from_millis(200);
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// Keys with the time when each is due. A key is never looked at twice at once.
+/// Keys with their due times. A key is never reconciled concurrently.
 #[derive(Debug, Default)]
 pub struct Queue {
     due: BTreeMap<Key, (Instant, Depth)>,
@@ -28,16 +29,14 @@ pub struct Queue {
     failures: BTreeMap<Key, u32>,
 }
 
-// === impl Queue ===
-
 impl Queue {
-    /// Look at `key` at `at`, or sooner if that was said before, and as deep as anybody said.
+    /// Schedules `key`. If it is already queued, the earlier time and the greater depth win.
     pub fn add(&mut self, key: Key, at: Instant, depth: Depth) {
         let entry = self.due.entry(key).or_insert((at, depth));
         *entry = (entry.0.min(at), entry.1.max(depth));
     }
 
-    /// What is due at `now`; it is under way until [`Queue::done`].
+    /// Takes a key that is due at `now`. It counts as running until [`Queue::done`].
     pub fn next(&mut self, now: Instant) -> Option<(Key, Depth)> {
         let running = &self.running;
         let ready = self.due.iter().filter(|(key, (at, _))| *at <= now && !running.contains(*key));
@@ -47,20 +46,19 @@ impl Queue {
         Some((key, depth))
     }
 
-    /// When something is due next.
     #[must_use]
-    pub fn wake(&self) -> Option<Instant> {
+    pub fn next_due(&self) -> Option<Instant> {
         self.due.iter().filter(|(key, _)| !self.running.contains(*key)).map(|(_, (at, _))| *at).min()
     }
 
-    /// A look ended; `again` is when the next is wanted. A failed one is repeated after 1 s, 2 s … 60 s.
+    /// Finishes a reconcile. `outcome` has the requeue delay. A failure is retried after 1 s, 2 s … 60 s.
     pub fn done(&mut self, key: &Key, depth: Depth, now: Instant, outcome: Result<Option<Duration>, ()>) {
         self.running.remove(key);
         match outcome {
-            Ok(again) => {
+            Ok(delay) => {
                 self.failures.remove(key);
-                if let Some(again) = again {
-                    self.add(key.clone(), now + again, Depth::Janitor);
+                if let Some(delay) = delay {
+                    self.add(key.clone(), now + delay, Depth::Janitor);
                 }
             }
             Err(()) => {
@@ -82,18 +80,18 @@ mod tests {
     }
 
     #[test]
-    fn wishes_for_one_key_become_one_look_the_soonest_and_deepest() {
+    fn requests_for_one_key_merge_into_the_earliest_and_deepest() {
         let (mut queue, now) = (Queue::default(), Instant::now());
-        queue.add(key("a"), now + GATHER, Depth::Janitor);
-        queue.add(key("a"), now + GATHER * 2, Depth::Objects);
+        queue.add(key("a"), now + DEBOUNCE, Depth::Janitor);
+        queue.add(key("a"), now + DEBOUNCE * 2, Depth::Objects);
         assert_eq!(queue.next(now), None);
-        assert_eq!(queue.wake(), Some(now + GATHER));
-        assert_eq!(queue.next(now + GATHER), Some((key("a"), Depth::Objects)));
-        assert_eq!(queue.next(now + GATHER * 9), None);
+        assert_eq!(queue.next_due(), Some(now + DEBOUNCE));
+        assert_eq!(queue.next(now + DEBOUNCE), Some((key("a"), Depth::Objects)));
+        assert_eq!(queue.next(now + DEBOUNCE * 9), None);
     }
 
     #[test]
-    fn a_key_under_way_waits_and_others_do_not() {
+    fn running_key_waits_without_blocking_other_keys() {
         let (mut queue, now) = (Queue::default(), Instant::now());
         queue.add(key("a"), now, Depth::Objects);
         assert!(queue.next(now).is_some());
@@ -106,22 +104,22 @@ mod tests {
     }
 
     #[test]
-    fn failures_are_repeated_ever_more_slowly_and_forgotten_after_a_success() {
+    fn failures_back_off_exponentially_and_a_success_resets_the_backoff() {
         let (mut queue, mut now) = (Queue::default(), Instant::now());
         queue.add(key("a"), now, Depth::Objects);
         let mut waits = Vec::new();
         for _ in 0..8 {
             assert_eq!(queue.next(now), Some((key("a"), Depth::Objects)));
             queue.done(&key("a"), Depth::Objects, now, Err(()));
-            let wake = queue.wake().unwrap();
-            waits.push((wake - now).as_secs());
-            now = wake;
+            let due = queue.next_due().unwrap();
+            waits.push((due - now).as_secs());
+            now = due;
         }
         assert_eq!(waits, [1, 2, 4, 8, 16, 32, 60, 60]);
         assert!(queue.next(now).is_some());
-        queue.done(&key("a"), Depth::Objects, now, Ok(Some(GATHER)));
-        queue.next(now + GATHER).unwrap();
+        queue.done(&key("a"), Depth::Objects, now, Ok(Some(DEBOUNCE)));
+        queue.next(now + DEBOUNCE).unwrap();
         queue.done(&key("a"), Depth::Janitor, now, Err(()));
-        assert_eq!(queue.wake(), Some(now + Duration::from_secs(1)));
+        assert_eq!(queue.next_due(), Some(now + Duration::from_secs(1)));
     }
 }

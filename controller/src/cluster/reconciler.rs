@@ -18,65 +18,58 @@ use super::api::Objects;
 use super::blueprint::Blueprint;
 use super::grace_periods::GracePeriods;
 use super::janitor;
-use super::objects::{Kind, Seen};
+use super::objects::{EpochMark, Kind};
 use super::platform::Platform;
-use super::preflight::{self, Preflight, is_founded};
+use super::preflight::{self, Preflight, is_bootstrapped};
 use super::queue::{Depth, Key};
 use super::secrets::{self, Tokens};
-use super::trust::AUTHORITY;
+use super::trust::CA_CERT;
 use crate::client::{ApiError, call};
+pub use crate::compat::cluster_reconciler::*;
 use crate::events::{Events, Note};
 use crate::inject::{KNOWN, Repoint};
 use crate::metrics::Metrics;
 use crate::names;
 
-/// How long objects of a predecessor are waited for before the next look.
-const LEAVING: Duration = Duration::from_secs(2);
+/// Requeue delay while objects of a previous StatefulSet are being deleted.
+const DELETION_WAIT: Duration = Duration::from_secs(2);
 
-/// Looks at StatefulSets and does what they ask for.
 pub struct Reconciler {
     pub(super) client: Client,
     pub(super) metrics: Arc<Metrics>,
     pub(super) tokens: Tokens,
     pub(super) agent_port: u16,
     events: Events,
-    told: Mutex<HashMap<(Key, Depth), Vec<Note>>>,
-    pub(super) doubts: GracePeriods,
+    reported: Mutex<HashMap<(Key, Depth), Vec<Note>>>,
+    pub(super) grace: GracePeriods,
     platform: Platform,
 }
 
-/// A look that failed; it is repeated.
+/// A failed reconcile. It is retried.
 #[derive(Debug, thiserror::Error)]
-pub enum LookError {
-    /// The API server.
+pub enum ReconcileError {
     #[error(transparent)]
     Api(#[from] ApiError),
-    /// The CA of the peers.
     #[error("cannot create the peer CA: {0}")]
     Authority(String),
 }
 
-enum Made {
+enum ApplyOutcome {
     Done,
     Refused,
     Wait,
 }
 
-// === impl Reconciler ===
-
 impl Reconciler {
-    /// A reconciler that acts through `client`. Agents answer at `agent_port` of their pods.
+    /// `agent_port` is the agents' API port in their pods.
     #[must_use]
     pub fn new(client: Client, events: Events, metrics: Arc<Metrics>, tokens: Tokens, agent_port: u16) -> Self {
-        let (told, doubts, platform) = (Mutex::default(), GracePeriods::default(), Platform::default());
-        Self { client, metrics, tokens, agent_port, events, told, doubts, platform }
+        let (reported, grace, platform) = (Mutex::default(), GracePeriods::default(), Platform::default());
+        Self { client, metrics, tokens, agent_port, events, reported, grace, platform }
     }
 
-    /// One look. Returns when the next is wanted, if nothing happens before.
-    ///
-    /// # Errors
-    /// When the API server fails or refuses; the look may be repeated at any time.
-    pub async fn look(&self, key: &Key, depth: Depth) -> Result<Option<Duration>, LookError> {
+    /// Reconciles once, and returns the requeue delay. After an error, it is safe to retry at any time.
+    pub async fn reconcile(&self, key: &Key, depth: Depth) -> Result<Option<Duration>, ReconcileError> {
         let sets: Api<StatefulSet> = Api::namespaced(self.client.clone(), &key.0);
         let found = call(format!("read StatefulSet {}/{}", key.0, key.1), sets.get_opt(&key.1)).await?;
         let Some(set) = found.filter(|set| set.metadata.deletion_timestamp.is_none()) else {
@@ -84,10 +77,10 @@ impl Reconciler {
             return Ok(None);
         };
         let mut notes = Vec::new();
-        let again = match Blueprint::of(&set, KNOWN) {
-            Ok(Some(blueprint)) => self.follow(&blueprint, depth, &mut notes).await,
+        let result = match Blueprint::of(&set, KNOWN) {
+            Ok(Some(blueprint)) => self.run(&blueprint, depth, &mut notes).await,
             Ok(None) => {
-                notes.extend(advice::on_label(&set));
+                notes.extend(advice::label_warning(&set));
                 Ok(None)
             }
             Err(refusal) => {
@@ -99,36 +92,36 @@ impl Reconciler {
                 Ok(None)
             }
         };
-        if let Err(LookError::Api(error)) = &again
+        if let Err(ReconcileError::Api(error)) = &result
             && error.code() == Some(403)
         {
             notes.push(Note::warning("Forbidden", "Reconcile", error.to_string()));
         }
-        self.tell(key, depth, &set, notes);
-        again
+        self.emit_events(key, depth, &set, notes);
+        result
     }
 
-    async fn follow(&self, blueprint: &Blueprint, depth: Depth, notes: &mut Vec<Note>) -> Result<Option<Duration>, LookError> {
+    async fn run(&self, blueprint: &Blueprint, depth: Depth, notes: &mut Vec<Note>) -> Result<Option<Duration>, ReconcileError> {
         if depth == Depth::Objects {
-            match self.make(blueprint, notes).await? {
-                Made::Done => {}
-                Made::Refused => return Ok(None),
-                Made::Wait => return Ok(Some(LEAVING)),
+            match self.apply_objects(blueprint, notes).await? {
+                ApplyOutcome::Done => {}
+                ApplyOutcome::Refused => return Ok(None),
+                ApplyOutcome::Wait => return Ok(Some(DELETION_WAIT)),
             }
         }
-        Ok(self.tidy(blueprint, notes).await?)
+        Ok(self.clean_up(blueprint, notes).await?)
     }
 
-    /// Makes the objects, or touches nothing if something is in the way.
-    async fn make(&self, blueprint: &Blueprint, notes: &mut Vec<Note>) -> Result<Made, LookError> {
+    /// Applies the cluster's objects, unless the preflight check finds an obstacle.
+    async fn apply_objects(&self, blueprint: &Blueprint, notes: &mut Vec<Note>) -> Result<ApplyOutcome, ReconcileError> {
         let objects = Objects::new(self.client.clone(), &blueprint.namespace);
-        match preflight::survey(&objects, blueprint).await? {
-            Preflight::Free(found) => self.write(&objects, blueprint, &found, notes).await.map(|()| Made::Done),
-            Preflight::Leaving => Ok(Made::Wait),
+        match preflight::check(&objects, blueprint).await? {
+            Preflight::Free(found) => self.write(&objects, blueprint, &found, notes).await.map(|()| ApplyOutcome::Done),
+            Preflight::Terminating => Ok(ApplyOutcome::Wait),
             Preflight::Blocked(obstacle) => {
                 let text = format!("{obstacle}; nothing was changed, and the pods wait");
                 notes.push(Note::warning(obstacle.reason(), "Reconcile", text));
-                Ok(Made::Refused)
+                Ok(ApplyOutcome::Refused)
             }
         }
     }
@@ -137,31 +130,32 @@ impl Reconciler {
         &self,
         objects: &Objects,
         blueprint: &Blueprint,
-        found: &[(Kind, DynamicObject)],
+        existing: &[(Kind, DynamicObject)],
         notes: &mut Vec<Note>,
-    ) -> Result<(), LookError> {
-        let mut authority = None;
-        if !is_founded(found) {
-            let mut content = secrets::fresh(blueprint, &self.tokens).map_err(|error| LookError::Authority(error.to_string()))?;
+    ) -> Result<(), ReconcileError> {
+        let mut ca_cert = None;
+        if !is_bootstrapped(existing) {
+            let mut content =
+                secrets::generate(blueprint, &self.tokens).map_err(|error| ReconcileError::Authority(error.to_string()))?;
             let is_new = objects.create(&blueprint.secret(&content)).await?;
-            authority = content.remove(AUTHORITY).filter(|_| is_new);
+            ca_cert = content.remove(CA_CERT).filter(|_| is_new);
         } else if objects.is_missing(&blueprint.secret(&BTreeMap::new())).await? {
             self.replace_secret(objects, blueprint, notes).await?;
         }
-        self.record(objects, blueprint, found, authority).await?;
-        adopt(objects, blueprint, found).await?;
-        let blueprint = &blueprint.clone().with_rights_of(&self.pods(blueprint).await?);
-        let seen = newest(found);
+        self.ensure_record(objects, blueprint, existing, ca_cert).await?;
+        adopt_slices(objects, blueprint, existing).await?;
+        let blueprint = &blueprint.clone().with_rbac_for(&self.pods(blueprint).await?);
+        let mark = newest_epoch(existing);
         let mut orphans = Vec::new();
-        for object in blueprint.applied(&seen) {
+        for object in blueprint.to_apply(&mark) {
             if objects.apply(&object).await?.metadata.owner_references.is_none_or(|owners| owners.is_empty()) {
                 orphans.push(format!("{} {}", object.kind.as_str(), object.name));
             }
             if object.name == blueprint.cluster.primary() && blueprint.repoint != Repoint::ServiceSelector {
-                // Whatever the Service has: a pod with addresses of both families names itself in both.
+                // Both, whichever families the Service has: a dual-stack pod publishes itself in both slices.
                 for family in ["v4", "v6"] {
-                    if objects.create(&blueprint.slice(family, &seen)).await? {
-                        tracing::info!(cluster = %blueprint.cluster, family, epoch = seen.epoch, "EndpointSlice created");
+                    if objects.create(&blueprint.slice(family, &mark)).await? {
+                        tracing::info!(cluster = %blueprint.cluster, family, epoch = mark.epoch, "EndpointSlice created");
                     }
                 }
             }
@@ -178,52 +172,52 @@ impl Reconciler {
             ));
         }
         notes.extend(blueprint.warnings.iter().map(|text| Note::warning("Ignored", "Inject", text.clone())));
-        notes.extend(unnamed(objects, blueprint).await?);
-        notes.extend(self.held(blueprint).await?);
-        self.budget(objects, blueprint, notes).await?;
-        notes.extend(advice::on(blueprint, blueprint.replicas == 2 && self.wants_witness(blueprint).await?));
-        notes.extend(self.platform.note(&self.client).await);
+        notes.extend(dns_warning(objects, blueprint).await?);
+        notes.extend(self.gated_pod_warning(blueprint).await?);
+        self.ensure_budget(objects, blueprint, notes).await?;
+        notes.extend(advice::warnings(blueprint, blueprint.replicas == 2 && self.wants_witness(blueprint).await?));
+        notes.extend(self.platform.warning(&self.client).await);
         Ok(())
     }
 
-    /// The founding record lives as long as the volumes do, and what becomes of them may be decided anew at any time. `authority`: the
-    /// certificate of a CA that was made this moment, by which agents are known from their first word on.
-    async fn record(
+    /// Creates the bootstrap record or updates its owner. It must live as long as the volumes, whose retention policy can change
+    /// at any time. `ca_cert` is set if the CA was just created, so that agents can be verified from the start.
+    async fn ensure_record(
         &self,
         objects: &Objects,
         blueprint: &Blueprint,
-        found: &[(Kind, DynamicObject)],
-        authority: Option<String>,
+        existing: &[(Kind, DynamicObject)],
+        ca_cert: Option<String>,
     ) -> Result<(), ApiError> {
-        let mut wanted = blueprint.record();
-        let Some((_, record)) = found.iter().find(|(kind, _)| *kind == Kind::ConfigMap) else {
-            if let Some(authority) = authority {
-                wanted.body["data"] = json!({ AUTHORITY: authority });
+        let mut desired = blueprint.record();
+        let Some((_, record)) = existing.iter().find(|(kind, _)| *kind == Kind::ConfigMap) else {
+            if let Some(ca_cert) = ca_cert {
+                desired.body["data"] = json!({ CA_CERT: ca_cert });
             }
-            return objects.create(&wanted).await.map(drop);
+            return objects.create(&desired).await.map(drop);
         };
-        let owned = !wanted.body["metadata"]["ownerReferences"].is_null();
+        let owned = !desired.body["metadata"]["ownerReferences"].is_null();
         if record.metadata.owner_references.as_ref().is_some_and(|owners| !owners.is_empty()) == owned {
             return Ok(());
         }
         let mut changed = record.clone();
         changed.metadata.owner_references = owned.then(|| vec![blueprint.owner.clone()]);
-        objects.give(Kind::ConfigMap, &changed).await
+        objects.set_owners(Kind::ConfigMap, &changed).await
     }
 
     /// Kubernetes evicts no pod that two budgets cover, so the user's own is left alone.
-    async fn budget(&self, objects: &Objects, blueprint: &Blueprint, notes: &mut Vec<Note>) -> Result<(), ApiError> {
+    async fn ensure_budget(&self, objects: &Objects, blueprint: &Blueprint, notes: &mut Vec<Note>) -> Result<(), ApiError> {
         let api: Api<PodDisruptionBudget> = Api::namespaced(self.client.clone(), &blueprint.namespace);
         let all = call(format!("list PodDisruptionBudgets of {}", blueprint.namespace), api.list(&ListParams::default())).await?;
         let covers = |budget: &&PodDisruptionBudget| {
             let selector = budget.spec.as_ref().and_then(|spec| spec.selector.clone()).unwrap_or_default();
             Selector::try_from(selector).is_ok_and(|selector| selector.matches(&blueprint.labels))
         };
-        let own = blueprint.cluster.shared();
-        let (ours, theirs): (Vec<_>, Vec<_>) = all.items.iter().filter(covers).partition(|budget| budget.name_any() == own);
-        match (ours.first(), theirs.first()) {
+        let own_name = blueprint.cluster.shared();
+        let (ours, foreign): (Vec<_>, Vec<_>) = all.items.iter().filter(covers).partition(|budget| budget.name_any() == own_name);
+        match (ours.first(), foreign.first()) {
             (ours, None) => {
-                // How many a drain may take now is the janitor's part.
+                // The cleanup phase maintains `maxUnavailable`.
                 let evictable = ours.and_then(|budget| budget.spec.as_ref()?.max_unavailable.clone());
                 objects.apply(&blueprint.budget(&evictable.unwrap_or(IntOrString::Int(1)))).await?;
             }
@@ -240,7 +234,7 @@ impl Reconciler {
                 "TwoBudgets",
                 "Reconcile",
                 format!(
-                    "PodDisruptionBudgets {own} and {other} cover the same pods, so every drain will fail: disable {other} at \
+                    "PodDisruptionBudgets {own_name} and {other} cover the same pods, so every drain will fail: disable {other} at \
                      its source",
                     other = other.name_any()
                 ),
@@ -249,17 +243,17 @@ impl Reconciler {
         Ok(())
     }
 
-    /// A pod that was made while no webhook ran: it waits for good, since only a new pod is injected.
-    async fn held(&self, blueprint: &Blueprint) -> Result<Option<Note>, ApiError> {
+    /// Warns about a pod that was created while the webhook was absent. It stays gated, because only new pods are injected.
+    async fn gated_pod_warning(&self, blueprint: &Blueprint) -> Result<Option<Note>, ApiError> {
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &blueprint.namespace);
         let params = ListParams::default().labels(&format!("{}={}", names::INJECT, names::ENABLED));
         let pods = call(format!("list pods of {}", blueprint.namespace), api.list(&params)).await?;
-        let waits = |pod: &&Pod| {
+        let is_gated = |pod: &&Pod| {
             let gates = pod.spec.as_ref().and_then(|spec| spec.scheduling_gates.as_deref()).unwrap_or_default();
-            let ours = pod.owner_references().iter().any(|owner| owner.uid == blueprint.owner.uid);
-            ours && pod.metadata.deletion_timestamp.is_none() && gates.iter().any(|gate| gate.name == names::GATE)
+            let is_ours = pod.owner_references().iter().any(|owner| owner.uid == blueprint.owner.uid);
+            is_ours && pod.metadata.deletion_timestamp.is_none() && gates.iter().any(|gate| gate.name == names::GATE)
         };
-        Ok(pods.items.iter().find(waits).map(|pod| {
+        Ok(pods.items.iter().find(is_gated).map(|pod| {
             let (name, namespace) = (pod.name_any(), &blueprint.namespace);
             let text = format!(
                 "pod {name} was created while Regent's webhook was absent, and cannot start: run kubectl -n {namespace} delete \
@@ -269,26 +263,26 @@ impl Reconciler {
         }))
     }
 
-    /// Events for what was not said already.
-    fn tell(&self, key: &Key, depth: Depth, set: &StatefulSet, notes: Vec<Note>) {
-        let Ok(mut told) = self.told.lock() else { return };
-        let before = told.entry((key.clone(), depth)).or_default();
+    /// Emits an Event for each note that the previous reconcile did not report.
+    fn emit_events(&self, key: &Key, depth: Depth, set: &StatefulSet, notes: Vec<Note>) {
+        let Ok(mut reported) = self.reported.lock() else { return };
+        let before = reported.entry((key.clone(), depth)).or_default();
         for note in notes.iter().filter(|note| !before.contains(note)) {
             tracing::info!(namespace = key.0, set = key.1, reason = note.reason, text = note.text, "told");
-            self.events.tell(reference(set), note.clone());
+            self.events.record(reference(set), note.clone());
         }
         *before = notes;
     }
 
     fn forget(&self, key: &Key) {
-        if let Ok(mut told) = self.told.lock() {
-            told.retain(|(told, _), _| told != key);
+        if let Ok(mut reported) = self.reported.lock() {
+            reported.retain(|(reported, _), _| reported != key);
         }
     }
 }
 
-impl LookError {
-    /// What it was about, one word for metrics.
+impl ReconcileError {
+    /// The kind of the affected object, as a metric label.
     #[must_use]
     pub fn object(&self) -> &'static str {
         let Self::Api(ApiError::Kube { what, .. } | ApiError::Timeout(what)) = self else { return "authority" };
@@ -298,8 +292,8 @@ impl LookError {
     }
 }
 
-/// Members know each other by names that the set's own Service gives them: says so if it gives none.
-async fn unnamed(objects: &Objects, blueprint: &Blueprint) -> Result<Option<Note>, ApiError> {
+/// Warns if the StatefulSet's own Service does not give the members the DNS names that they need.
+async fn dns_warning(objects: &Objects, blueprint: &Blueprint) -> Result<Option<Note>, ApiError> {
     let Some(name) = &blueprint.service else { return Ok(None) };
     let (fault, remedy) = match objects.get(Kind::Service, name).await? {
         None => ("does not exist", "create it"),
@@ -324,29 +318,29 @@ async fn unnamed(objects: &Objects, blueprint: &Blueprint) -> Result<Option<Note
     )))
 }
 
-/// Takes over slices whose StatefulSet was deleted without them: orphans would outlive the next one as well.
-async fn adopt(objects: &Objects, blueprint: &Blueprint, found: &[(Kind, DynamicObject)]) -> Result<(), ApiError> {
-    let orphan = |object: &DynamicObject| object.metadata.owner_references.as_ref().is_none_or(Vec::is_empty);
-    for (kind, slice) in found.iter().filter(|(kind, slice)| *kind == Kind::EndpointSlice && orphan(slice)) {
+/// Adopts slices that outlived their StatefulSet. Without an owner, they would outlive the next one too.
+async fn adopt_slices(objects: &Objects, blueprint: &Blueprint, existing: &[(Kind, DynamicObject)]) -> Result<(), ApiError> {
+    let is_orphan = |object: &DynamicObject| object.metadata.owner_references.as_ref().is_none_or(Vec::is_empty);
+    for (kind, slice) in existing.iter().filter(|(kind, slice)| *kind == Kind::EndpointSlice && is_orphan(slice)) {
         let mut owned = slice.clone();
         owned.metadata.owner_references = Some(vec![blueprint.owner.clone()]);
-        objects.give(*kind, &owned).await?;
+        objects.set_owners(*kind, &owned).await?;
     }
     Ok(())
 }
 
-/// The newest epoch that slices and Service tell of.
-fn newest(found: &[(Kind, DynamicObject)]) -> Seen {
-    let told = found.iter().filter_map(|(kind, object)| {
+/// The newest epoch annotated on the slices and the Service.
+fn newest_epoch(existing: &[(Kind, DynamicObject)]) -> EpochMark {
+    let reported = existing.iter().filter_map(|(kind, object)| {
         let (epoch, holder) = match kind {
             Kind::EndpointSlice => (names::EPOCH, names::HOLDER),
             Kind::Service => (names::LAST_EPOCH, names::LAST_HOLDER),
             _ => return None,
         };
         let holder = object.annotations().get(holder).cloned().unwrap_or_default();
-        Some(Seen { epoch: object.annotations().get(epoch)?.clone(), holder })
+        Some(EpochMark { epoch: object.annotations().get(epoch)?.clone(), holder })
     });
-    told.fold(None, |best, next| janitor::newer(best, Some(next))).unwrap_or_default()
+    reported.fold(None, |best, next| janitor::newer(best, Some(next))).unwrap_or_default()
 }
 
 fn reference(set: &StatefulSet) -> ObjectReference {

@@ -8,83 +8,79 @@ use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa
 use ring::hmac;
 
 use super::blueprint::Blueprint;
+pub use crate::compat::cluster_secrets::*;
 use crate::names::ClusterName;
 
 /// Key of the token that gives `regent proxy` its role. Agents find it beside `token`.
 pub(crate) const PROXY_TOKEN: &str = "proxy-token";
 
-/// Characters of a password, most of them random (166 bits): MySQL takes no longer ones for replication.
+/// Most characters are random (166 bits). MySQL accepts no longer password for replication.
 const PASSWORD_LENGTH: usize = 32;
 
-/// So often the token of a cluster can be changed.
-const CHANGES: u32 = 32;
+/// How many times a cluster's token can be rotated.
+const MAX_ROTATIONS: u32 = 32;
 
-/// Makes tokens that can be made again, so that the controller need not read the Secrets of clusters.
+/// Derives API tokens from a key, so that the controller need not read the clusters' Secrets.
 #[derive(Clone)]
 pub struct Tokens {
     key: hmac::Key,
 }
 
-// === impl Tokens ===
-
 impl Tokens {
-    /// From the controller's own key.
+    /// `key` is the controller's token key.
     #[must_use]
     pub fn new(key: &[u8]) -> Self {
         Self { key: hmac::Key::new(hmac::HMAC_SHA256, key) }
     }
 
-    /// The token that a cluster's API begins with.
+    /// A cluster's initial API token.
     #[must_use]
     pub fn of(&self, namespace: &str, cluster: &ClusterName) -> String {
-        self.after(0, namespace, cluster)
+        self.derive(0, namespace, cluster)
     }
 
-    /// All that a cluster's API may have, in the order in which they replace one another. Which one it is the cluster's Secret says, and
-    /// that is never read: whoever is refused by one tries the next, and shows no later one than is good.
+    /// All possible tokens of a cluster, in rotation order. Only the cluster's Secret has the current one, and it is never read.
+    /// So callers try them in order, which reveals no future token.
     pub fn all<'a>(&'a self, namespace: &'a str, cluster: &'a ClusterName) -> impl Iterator<Item = String> + 'a {
-        (0..=CHANGES).map(move |changes| self.after(changes, namespace, cluster))
+        (0..=MAX_ROTATIONS).map(move |rotation| self.derive(rotation, namespace, cluster))
     }
 
-    /// The token that replaces `present`; `None` when there is none left.
+    /// The token that replaces `current`; `None` when there is none left.
     #[must_use]
-    pub fn next(&self, namespace: &str, cluster: &ClusterName, present: &str) -> Option<String> {
+    pub fn next(&self, namespace: &str, cluster: &ClusterName, current: &str) -> Option<String> {
         let mut all = self.all(namespace, cluster);
-        if all.any(|token| token == present) { all.next() } else { self.all(namespace, cluster).nth(1) }
+        if all.any(|token| token == current) { all.next() } else { self.all(namespace, cluster).nth(1) }
     }
 
-    fn after(&self, changes: u32, namespace: &str, cluster: &ClusterName) -> String {
-        let text = if changes == 0 { format!("{namespace}/{cluster}") } else { format!("{namespace}/{cluster}/{changes}") };
+    fn derive(&self, rotation: u32, namespace: &str, cluster: &ClusterName) -> String {
+        let text = if rotation == 0 { format!("{namespace}/{cluster}") } else { format!("{namespace}/{cluster}/{rotation}") };
         hex::encode(hmac::sign(&self.key, text.as_bytes()))
     }
 }
 
 /// A key for [`Tokens`].
 #[must_use]
-pub fn fresh_key() -> Vec<u8> {
-    password().into_bytes()
+pub fn generate_key() -> Vec<u8> {
+    new_password().into_bytes()
 }
 
-/// The content of a new Secret.
-///
-/// # Errors
-/// When the CA cannot be made.
-pub fn fresh(blueprint: &Blueprint, tokens: &Tokens) -> Result<BTreeMap<&'static str, String>, rcgen::Error> {
-    let (certificate, key) = authority(&blueprint.cluster)?;
+/// The content of a new Secret. Fails if the CA cannot be created.
+pub fn generate(blueprint: &Blueprint, tokens: &Tokens) -> Result<BTreeMap<&'static str, String>, rcgen::Error> {
+    let (certificate, key) = create_ca(&blueprint.cluster)?;
     Ok(BTreeMap::from([
         ("ca.crt", certificate),
         ("ca.key", key),
-        ("admin", password()),
-        ("replication", password()),
-        ("application", password()),
-        (PROXY_TOKEN, password()),
+        ("admin", new_password()),
+        ("replication", new_password()),
+        ("application", new_password()),
+        (PROXY_TOKEN, new_password()),
         ("token", tokens.of(&blueprint.namespace, &blueprint.cluster)),
     ]))
 }
 
-/// The CA of the peers. Its parameters are those of `regent certs`: agents sign with the key alone, and know the rest by the
-/// cluster's name.
-fn authority(cluster: &ClusterName) -> Result<(String, String), rcgen::Error> {
+/// Creates the peer CA. Its parameters must match `regent certs`: agents sign with only the key, and derive the rest from the
+/// cluster name.
+fn create_ca(cluster: &ClusterName) -> Result<(String, String), rcgen::Error> {
     let mut params = CertificateParams::default();
     let mut subject = DistinguishedName::new();
     subject.push(DnType::CommonName, format!("regent CA of {cluster}"));
@@ -97,29 +93,28 @@ fn authority(cluster: &ClusterName) -> Result<(String, String), rcgen::Error> {
     Ok((params.self_signed(&key)?.pem(), key.serialize_pem()))
 }
 
-/// The usual policies want a letter of each case, a digit and a sign: the end has them.
-const PASSWORD_END: &str = "-aA1";
+/// Satisfies common password policies: a letter of each case, a digit and a symbol.
+const PASSWORD_SUFFIX: &str = "-aA1";
 
-/// A new password.
-pub(crate) fn password() -> String {
-    let random = PASSWORD_LENGTH - PASSWORD_END.len();
-    rand::rng().sample_iter(Alphanumeric).take(random).map(char::from).chain(PASSWORD_END.chars()).collect()
+pub(crate) fn new_password() -> String {
+    let random_len = PASSWORD_LENGTH - PASSWORD_SUFFIX.len();
+    rand::rng().sample_iter(Alphanumeric).take(random_len).map(char::from).chain(PASSWORD_SUFFIX.chars()).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Longer ones would leave every replica without its stream.
+    /// A longer password would break replication on every replica.
     #[test]
-    fn a_password_is_as_long_as_mysql_takes_for_replication_and_no_longer() {
-        let password = password();
+    fn password_has_the_maximum_length_for_mysql_replication() {
+        let password = new_password();
         assert_eq!(password.chars().count(), 32);
         assert!(password.contains(|c: char| c.is_ascii_uppercase()) && password.contains('-'), "{password}");
     }
 
     #[test]
-    fn a_token_can_be_made_again_and_differs_between_clusters_and_namespaces() {
+    fn token_is_deterministic_and_differs_by_cluster_and_namespace() {
         let (a, b) = (ClusterName::parse("a").unwrap(), ClusterName::parse("b").unwrap());
         let tokens = Tokens::new(b"key");
         assert_eq!(tokens.of("x", &a), Tokens::new(b"key").of("x", &a));

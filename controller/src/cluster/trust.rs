@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+pub use crate::compat::cluster_trust::*;
 use k8s_openapi::api::core::v1::ConfigMap;
 use regent_certs::SignedBy;
 use rustls::crypto::ring;
@@ -14,53 +15,49 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
 
-/// Key of the founding record: certificates of the cluster's CA.
-pub const AUTHORITY: &str = "ca.crt";
+/// The key of the CA certificates in the bootstrap record.
+pub const CA_CERT: &str = "ca.crt";
 
-/// Whom to believe in one cluster.
+/// The TLS client configuration for one cluster's agents.
 #[derive(Clone)]
 pub struct Trust {
     connector: TlsConnector,
-    /// Whoever answers is one of the cluster's agents.
-    knows: bool,
+    has_ca: bool,
 }
 
-// === impl Trust ===
-
 impl Trust {
-    /// As the founding record of a cluster says.
+    /// Trusts the CA in a cluster's bootstrap record.
     #[must_use]
     pub fn of(record: Option<&ConfigMap>) -> Self {
-        let pem = record.and_then(|record| record.data.as_ref()?.get(AUTHORITY));
-        Self::by(pem.map(String::as_str))
+        let pem = record.and_then(|record| record.data.as_ref()?.get(CA_CERT));
+        Self::from_pem(pem.map(String::as_str))
     }
 
-    /// By these certificates; a text without any lets nobody be believed.
+    /// Trusts the CA certificates in `pem`. A text without any rejects every peer, and `None` skips verification.
     #[must_use]
-    pub fn by(pem: Option<&str>) -> Self {
+    pub fn from_pem(pem: Option<&str>) -> Self {
         let provider = Arc::new(ring::default_provider());
         let verifier = match pem {
             Some(pem) => {
                 let mut roots = RootCertStore::empty();
                 roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
-                // Pods have no names of their own in certificates: that the CA is the cluster's says enough.
+                // Certificates do not name pods. A signature of the cluster's CA is enough.
                 SignedBy::new(Arc::new(roots), &provider, |_| true)
             }
-            None => SignedBy::anybody(&provider),
+            None => SignedBy::insecure(&provider),
         };
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.expect("ring has all that TLS needs");
         let config = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();
-        Self { connector: TlsConnector::from(Arc::new(config)), knows: pem.is_some() }
+        Self { connector: TlsConnector::from(Arc::new(config)), has_ca: pem.is_some() }
     }
 
-    /// Whether the cluster's CA is known, and nobody else than its agents is believed.
+    /// Whether the cluster's CA is known, so that only its agents pass verification.
     #[must_use]
-    pub fn knows(&self) -> bool {
-        self.knows
+    pub fn has_ca(&self) -> bool {
+        self.has_ca
     }
 
-    /// For connections to agents.
     #[must_use]
     pub fn connector(&self) -> &TlsConnector {
         &self.connector

@@ -8,14 +8,14 @@ use kube::ResourceExt;
 use super::members::View;
 use crate::events::Note;
 
-/// So long a ready pod may be no member: it waits for the founder, or for a majority.
-const PATIENCE: SignedDuration = SignedDuration::from_mins(5);
+/// How long a ready pod may wait for the bootstrap member or a quorum without a warning.
+const JOIN_GRACE: SignedDuration = SignedDuration::from_mins(5);
 
-/// What to say about pods that have been ready for long and that `view`, what the agents know, does not name.
-pub(super) fn note(pods: &[Pod], view: Option<&View>, now: Timestamp) -> Option<Note> {
+/// Warns about pods that have long been ready but are not members in `view`.
+pub(super) fn warning(pods: &[Pod], view: Option<&View>, now: Timestamp) -> Option<Note> {
     let member = |pod: &Pod| view.is_some_and(|view| view.members.iter().any(|member| member.name == pod.name_any()));
-    let waits = |pod: &&Pod| ready_since(pod).is_some_and(|since| now.duration_since(since) > PATIENCE) && !member(pod);
-    let names: Vec<String> = pods.iter().filter(waits).map(ResourceExt::name_any).collect();
+    let is_late = |pod: &&Pod| ready_since(pod).is_some_and(|since| now.duration_since(since) > JOIN_GRACE) && !member(pod);
+    let names: Vec<String> = pods.iter().filter(is_late).map(ResourceExt::name_any).collect();
     let first = names.first()?;
     let text = format!(
         "{} ready for 5 minutes without joining a reachable cluster: run `kubectl exec {first} -c regent-agent -- /regentctl \
@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_is_ready_for_long_and_in_no_cluster_is_told_of() {
+    fn warns_about_a_ready_pod_that_has_not_joined_in_time() {
         let pods =
             [pod("db-0", "2026-01-01T00:00:00Z"), pod("db-1", "2026-01-01T00:00:00Z"), pod("db-2", "2026-01-01T00:09:00Z")];
         let now: Timestamp = "2026-01-01T00:10:00Z".parse().expect("a time");
@@ -52,9 +52,10 @@ mod tests {
             members: names.iter().map(|name| Member { name: (*name).to_owned(), ..Member::default() }).collect(),
             ..View::default()
         };
-        let told = |view: Option<&View>| note(&pods, view, now).map(|note| note.text.split(" ready").next().unwrap().to_owned());
-        assert_eq!(told(Some(&view(&["db-0", "db-1"]))), None, "the third is new");
-        assert_eq!(told(Some(&view(&["db-0"]))).as_deref(), Some("db-1"));
-        assert_eq!(told(None).as_deref(), Some("db-0, db-1"));
+        let warned =
+            |view: Option<&View>| warning(&pods, view, now).map(|note| note.text.split(" ready").next().unwrap().to_owned());
+        assert_eq!(warned(Some(&view(&["db-0", "db-1"]))), None, "the third is new");
+        assert_eq!(warned(Some(&view(&["db-0"]))).as_deref(), Some("db-1"));
+        assert_eq!(warned(None).as_deref(), Some("db-0, db-1"));
     }
 }

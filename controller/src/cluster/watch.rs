@@ -20,62 +20,71 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::advice::label;
-use super::queue::{Depth, GATHER, Key, Queue};
-use super::reconciler::{LookError, Reconciler};
+use super::advice::inject_label;
+use super::queue::{DEBOUNCE, Depth, Key, Queue};
+use super::reconciler::{ReconcileError, Reconciler};
 use crate::client::{ApiError, Clients, call};
-use crate::health::Pulse;
+pub use crate::compat::cluster_watch::*;
+use crate::health::Heartbeat;
 use crate::names;
 
 /// Period of the sweep over all StatefulSets.
-pub const SWEEP: Duration = Duration::from_secs(60);
-/// So often within that period a namespace is tried that could not be listed.
-const STEPS: u32 = 10;
-/// Wishes that wait; the watches wait when it is full.
-const WAITING: usize = 1024;
-/// Looks at a time.
-const LOOKS: usize = 4;
+pub const SWEEP_PERIOD: Duration = Duration::from_secs(60);
+/// Attempts per sweep period to list a namespace.
+const LIST_ATTEMPTS: u32 = 10;
+/// The watches block while this many reconcile requests are pending.
+const CHANNEL_CAPACITY: usize = 1024;
+const MAX_CONCURRENT: usize = 4;
 
-type Wishes = mpsc::Sender<(Key, Depth)>;
+type Triggers = mpsc::Sender<(Key, Depth)>;
 
-/// Where the controller looks: these namespaces, or all if there are none.
+/// The namespaces that the controller watches. Empty means all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Scope {
-    /// The namespaces.
     pub namespaces: Vec<String>,
 }
 
 /// Reconciles until `stop`. `pulse` beats after each complete sweep.
-pub async fn run(reconciler: Arc<Reconciler>, clients: Clients, scope: Scope, pulse: Arc<Pulse>, stop: CancellationToken) {
-    let (wishes, mut wanted) = mpsc::channel(WAITING);
-    // Dropped at the end, and everything in it ends.
+pub async fn run(reconciler: Arc<Reconciler>, clients: Clients, scope: Scope, pulse: Arc<Heartbeat>, stop: CancellationToken) {
+    let (triggers, mut receiver) = mpsc::channel(CHANNEL_CAPACITY);
+    // Dropping the set aborts its tasks.
     let mut sources = JoinSet::new();
     for namespace in scope.all() {
         let (client, pods) = (&clients.watching, watcher::Config::default().labels(names::CLUSTER));
-        sources.spawn(sets(within(client, namespace.as_deref()), wishes.clone()));
-        sources.spawn(owned::<Pod>(within(client, namespace.as_deref()), pods, Depth::Janitor, wishes.clone()));
-        let ours = watcher::Config::default().labels(&format!("{}={}", names::MANAGED_BY, names::REGENT));
-        sources.spawn(owned::<Service>(within(client, namespace.as_deref()), ours.clone(), Depth::Objects, wishes.clone()));
-        sources.spawn(owned::<EndpointSlice>(within(client, namespace.as_deref()), ours, Depth::Janitor, wishes.clone()));
+        sources.spawn(watch_sets(api_in(client, namespace.as_deref()), triggers.clone()));
+        sources.spawn(watch_owned::<Pod>(api_in(client, namespace.as_deref()), pods, Depth::Janitor, triggers.clone()));
+        let managed = watcher::Config::default().labels(&format!("{}={}", names::MANAGED_BY, names::REGENT));
+        sources.spawn(watch_owned::<Service>(
+            api_in(client, namespace.as_deref()),
+            managed.clone(),
+            Depth::Objects,
+            triggers.clone(),
+        ));
+        sources.spawn(watch_owned::<EndpointSlice>(
+            api_in(client, namespace.as_deref()),
+            managed,
+            Depth::Janitor,
+            triggers.clone(),
+        ));
     }
-    sources.spawn(sweep(clients.acting.clone(), scope, wishes, pulse));
+    sources.spawn(sweep(clients.acting.clone(), scope, triggers, pulse));
     let mut queue = Queue::default();
-    let mut looks: JoinSet<(Key, Depth, Result<Option<Duration>, LookError>)> = JoinSet::new();
+    let mut tasks: JoinSet<(Key, Depth, Result<Option<Duration>, ReconcileError>)> = JoinSet::new();
     loop {
-        while looks.len() < LOOKS {
+        while tasks.len() < MAX_CONCURRENT {
             let Some((key, depth)) = queue.next(Instant::now()) else { break };
             let reconciler = Arc::clone(&reconciler);
-            looks.spawn(async move {
-                let outcome = reconciler.look(&key, depth).await;
+            tasks.spawn(async move {
+                let outcome = reconciler.reconcile(&key, depth).await;
                 (key, depth, outcome)
             });
         }
-        let wake = queue.wake().filter(|_| looks.len() < LOOKS);
-        let sleep = tokio::time::sleep_until(wake.unwrap_or_else(|| Instant::now() + SWEEP).into());
+        let wake = queue.next_due().filter(|_| tasks.len() < MAX_CONCURRENT);
+        let sleep = tokio::time::sleep_until(wake.unwrap_or_else(|| Instant::now() + SWEEP_PERIOD).into());
         tokio::select! {
             () = stop.cancelled() => return,
-            Some((key, depth)) = wanted.recv() => queue.add(key, Instant::now() + GATHER, depth),
-            Some(ended) = looks.join_next(), if !looks.is_empty() => match ended {
+            Some((key, depth)) = receiver.recv() => queue.add(key, Instant::now() + DEBOUNCE, depth),
+            Some(joined) = tasks.join_next(), if !tasks.is_empty() => match joined {
                 Ok((key, depth, outcome)) => finish(&reconciler, &mut queue, &key, depth, outcome),
                 Err(error) => {
                     tracing::error!(%error, "a StatefulSet reconcile task died: restarting the reconciler");
@@ -87,16 +96,22 @@ pub async fn run(reconciler: Arc<Reconciler>, clients: Clients, scope: Scope, pu
     }
 }
 
-fn finish(reconciler: &Reconciler, queue: &mut Queue, key: &Key, depth: Depth, outcome: Result<Option<Duration>, LookError>) {
+fn finish(
+    reconciler: &Reconciler,
+    queue: &mut Queue,
+    key: &Key,
+    depth: Depth,
+    outcome: Result<Option<Duration>, ReconcileError>,
+) {
     let outcome = outcome.map_err(|error| {
         reconciler.metrics.reconcile_errors.with_label_values(&[error.object()]).inc();
-        tracing::warn!(namespace = key.0, set = key.1, error = chain(&error), "look failed");
+        tracing::warn!(namespace = key.0, set = key.1, error = error_chain(&error), "look failed");
     });
     queue.done(key, depth, Instant::now(), outcome);
 }
 
-/// An error with its causes.
-fn chain(error: &dyn std::error::Error) -> String {
+/// Formats an error with its causes.
+fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
     while let Some(cause) = next {
@@ -109,73 +124,73 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// All StatefulSets with a label about injection, every 60 s; every look is a deep one. Where they could not be listed it is tried
-/// again sooner, and only there.
-async fn sweep(client: Client, scope: Scope, wishes: Wishes, pulse: Arc<Pulse>) {
+/// Queues a full reconcile of every StatefulSet with the injection label, every 60 s. Only namespaces that could not be listed
+/// are retried sooner.
+async fn sweep(client: Client, scope: Scope, triggers: Triggers, pulse: Arc<Heartbeat>) {
     loop {
-        let mut missing = scope.all();
-        for _ in 0..STEPS {
-            if !missing.is_empty() {
+        let mut pending = scope.all();
+        for _ in 0..LIST_ATTEMPTS {
+            if !pending.is_empty() {
                 let mut failed = Vec::new();
-                for namespace in missing {
-                    match list(&client, namespace.as_deref(), &wishes).await {
+                for namespace in pending {
+                    match enqueue_all(&client, namespace.as_deref(), &triggers).await {
                         Ok(true) => {}
                         Ok(false) => return,
                         Err(error) => {
-                            tracing::warn!(error = chain(&error), namespace, "sweep failed");
+                            tracing::warn!(error = error_chain(&error), namespace, "sweep failed");
                             failed.push(namespace);
                         }
                     }
                 }
-                missing = failed;
-                if missing.is_empty() {
+                pending = failed;
+                if pending.is_empty() {
                     pulse.beat();
                 }
             }
-            tokio::time::sleep(SWEEP / STEPS).await;
+            tokio::time::sleep(SWEEP_PERIOD / LIST_ATTEMPTS).await;
         }
     }
 }
 
-/// Wishes for looks at all of one namespace. `false`: nobody wants them any more.
-async fn list(client: &Client, namespace: Option<&str>, wishes: &Wishes) -> Result<bool, ApiError> {
-    let api: Api<StatefulSet> = within(client, namespace);
+/// Queues the StatefulSets of one namespace. Returns `false` if the receiver is gone.
+async fn enqueue_all(client: &Client, namespace: Option<&str>, triggers: &Triggers) -> Result<bool, ApiError> {
+    let api: Api<StatefulSet> = api_in(client, namespace);
     let sets = call("list StatefulSets", api.list(&ListParams::default())).await?;
-    for key in sets.items.iter().filter(|set| speaks(set)).filter_map(|set| key(&set.metadata, set.metadata.name.clone())) {
-        if wishes.send((key, Depth::Objects)).await.is_err() {
+    for key in sets.items.iter().filter(|set| has_label(set)).filter_map(|set| key(&set.metadata, set.metadata.name.clone())) {
+        if triggers.send((key, Depth::Objects)).await.is_err() {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-async fn sets(api: Api<StatefulSet>, wishes: Wishes) {
+async fn watch_sets(api: Api<StatefulSet>, triggers: Triggers) {
     let mut events = watcher(api, watcher::Config::default()).default_backoff().boxed();
     while let Some(event) = events.next().await {
         let set = match event {
             Ok(Event::Apply(set) | Event::InitApply(set) | Event::Delete(set)) => set,
             Ok(Event::Init | Event::InitDone) => continue,
             Err(error) => {
-                tracing::warn!(error = chain(&error), "StatefulSet watch failed; retrying");
+                tracing::warn!(error = error_chain(&error), "StatefulSet watch failed; retrying");
                 continue;
             }
         };
-        if !speaks(&set) {
+        if !has_label(&set) {
             continue;
         }
         let Some(key) = key(&set.metadata, set.metadata.name.clone()) else { continue };
-        if wishes.send((key, Depth::Objects)).await.is_err() {
+        if triggers.send((key, Depth::Objects)).await.is_err() {
             return;
         }
     }
 }
 
-/// Watches objects of one kind, and looks at the StatefulSets that own them; deep when one is deleted.
-async fn owned<K>(api: Api<PartialObjectMeta<K>>, config: watcher::Config, depth: Depth, wishes: Wishes)
+/// Watches objects of one kind, and queues the StatefulSets that own them. A deletion triggers a full reconcile.
+async fn watch_owned<K>(api: Api<PartialObjectMeta<K>>, config: watcher::Config, depth: Depth, triggers: Triggers)
 where
     K: Resource<DynamicType = ()> + Clone + Debug + Send + Sync + serde::de::DeserializeOwned + 'static,
 {
-    let mut events = watcher(api, config).default_backoff().map_err(|error| chain(&error)).boxed();
+    let mut events = watcher(api, config).default_backoff().map_err(|error| error_chain(&error)).boxed();
     while let Some(event) = events.next().await {
         let (metadata, depth) = match event {
             Ok(Event::Apply(object) | Event::InitApply(object)) => (object.metadata, depth),
@@ -192,22 +207,22 @@ where
         let suffix = if metadata.labels.as_ref().is_some_and(names::is_witness) { names::WITNESS_SUFFIX } else { "" };
         let owner = owner.and_then(|owner| owner.strip_suffix(suffix).map(str::to_owned));
         let Some(key) = key(&metadata, owner) else { continue };
-        if wishes.send((key, depth)).await.is_err() {
+        if triggers.send((key, depth)).await.is_err() {
             return;
         }
     }
 }
 
-/// Whether it says anything about injection: one that says it wrongly is told so.
-fn speaks(set: &StatefulSet) -> bool {
-    label(set).is_some()
+/// Whether the pod template has the injection label. Any value counts, so that a wrong one gets a warning.
+fn has_label(set: &StatefulSet) -> bool {
+    inject_label(set).is_some()
 }
 
 fn key(metadata: &ObjectMeta, name: Option<String>) -> Option<Key> {
     Some((metadata.namespace.clone()?, name?))
 }
 
-fn within<K>(client: &Client, namespace: Option<&str>) -> Api<K>
+fn api_in<K>(client: &Client, namespace: Option<&str>) -> Api<K>
 where
     K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>,
 {
@@ -217,13 +232,11 @@ where
     }
 }
 
-// === impl Scope ===
-
 impl Scope {
     fn all(&self) -> Vec<Option<String>> {
         match self.namespaces.as_slice() {
             [] => vec![None],
-            some => some.iter().cloned().map(Some).collect(),
+            names => names.iter().cloned().map(Some).collect(),
         }
     }
 }

@@ -250,10 +250,8 @@ pub(crate) struct InjectArgs {
     pub(crate) pods: PodArgs,
 }
 
-// === impl PodArgs ===
-
 impl PodArgs {
-    /// Checked.
+    /// Validates the arguments and converts them to injection options.
     pub(crate) fn options(&self) -> anyhow::Result<Options> {
         let mut options = Options::new(&self.image);
         options.pull_policy.clone_from(&self.image_pull_policy);

@@ -13,9 +13,9 @@ use super::https;
 
 pub(crate) async fn run(args: GatewayArgs) -> anyhow::Result<()> {
     let mut config = Config::infer().await.context("find the API server")?;
-    let own = Clients::new(config.clone())?.acting;
+    let own_client = Clients::new(config.clone())?.acting;
     config.auth_info = AuthInfo::default();
     let watched = args.watch_namespaces.into_iter().filter(|name| !name.is_empty()).collect();
-    let gateway = Gateway::new(own, Clients::new(config)?.acting, watched);
+    let gateway = Gateway::new(own_client, Clients::new(config)?.acting, watched);
     https::serve(Arc::new(gateway), args.port, args.http_port, args.cert_dir).await
 }

@@ -7,7 +7,6 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, fmt};
 
-/// How log lines look.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum LogFormat {
     /// For people.
@@ -16,14 +15,13 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// Begins to log.
 pub(crate) fn start(format: LogFormat) {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
-    let lines = fmt::layer().with_writer(std::io::stderr);
+    let layer = fmt::layer().with_writer(std::io::stderr);
     let colours = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-    let lines = match format {
-        LogFormat::Text => lines.with_target(false).with_ansi(colours).boxed(),
-        LogFormat::Json => lines.json().boxed(),
+    let layer = match format {
+        LogFormat::Text => layer.with_target(false).with_ansi(colours).boxed(),
+        LogFormat::Json => layer.json().boxed(),
     };
-    tracing_subscriber::registry().with(filter).with(lines).init();
+    tracing_subscriber::registry().with(filter).with(layer).init();
 }

@@ -1,4 +1,4 @@
-//! `regent-controller rest`: databases by HTTP. It has no account at the API server: callers bring their own.
+//! `regent-controller rest`: the Database API. It has no Kubernetes credentials, and uses those of each caller.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use rustls::pki_types::pem::PemObject;
 use super::args::RestArgs;
 use super::https;
 
-/// A watch that says nothing is ended by the API server before.
-const SILENCE: Duration = Duration::from_secs(295);
+/// The API server ends an idle watch before this.
+const READ_TIMEOUT: Duration = Duration::from_secs(295);
 
 pub(crate) async fn run(args: RestArgs) -> anyhow::Result<()> {
     let client = upstream(args.api_server, args.api_server_ca.as_deref())?;
@@ -43,28 +43,27 @@ pub(crate) async fn run(args: RestArgs) -> anyhow::Result<()> {
 fn upstream(server: Option<Uri>, ca: Option<&Path>) -> anyhow::Result<Client> {
     let server = match server {
         Some(server) => server,
-        None => own_cluster()?,
+        None => in_cluster_uri()?,
     };
     let mut config = Config::new(server);
     if let Some(path) = ca {
-        let wrong = || format!("read the CA of the API server, {}", path.display());
-        let all: Result<Vec<_>, _> = CertificateDer::pem_file_iter(path).with_context(wrong)?.collect();
-        config.root_cert = Some(all.with_context(wrong)?.iter().map(|one| one.to_vec()).collect());
-        // It is read again when it changes.
+        let context = || format!("read the CA of the API server, {}", path.display());
+        let certs: Result<Vec<_>, _> = CertificateDer::pem_file_iter(path).with_context(context)?.collect();
+        config.root_cert = Some(certs.with_context(context)?.iter().map(|cert| cert.to_vec()).collect());
+        // The client reloads this file when it changes.
         config.root_cert_file = Some(path.to_owned());
     }
     config.connect_timeout = Some(Duration::from_secs(2));
     config.write_timeout = Some(CALL_TIMEOUT);
-    config.read_timeout = Some(SILENCE);
+    config.read_timeout = Some(READ_TIMEOUT);
     config.default_retry = false;
     Client::try_from(config).context("use the API server's address and CA")
 }
 
-/// As every pod is told.
-fn own_cluster() -> anyhow::Result<Uri> {
-    let told =
-        |name: &str| std::env::var(name).with_context(|| format!("{name} is not set: pass --api-server https://HOST:PORT"));
-    let (host, port) = (told("KUBERNETES_SERVICE_HOST")?, told("KUBERNETES_SERVICE_PORT")?);
+/// The API server's address from the pod's environment.
+fn in_cluster_uri() -> anyhow::Result<Uri> {
+    let env = |name: &str| std::env::var(name).with_context(|| format!("{name} is not set: pass --api-server https://HOST:PORT"));
+    let (host, port) = (env("KUBERNETES_SERVICE_HOST")?, env("KUBERNETES_SERVICE_PORT")?);
     let host = if host.contains(':') { format!("[{host}]") } else { host };
     format!("https://{host}:{port}").parse().context("read the API server's address")
 }

@@ -13,12 +13,12 @@ use regent_controller::cluster::secrets::Tokens;
 use regent_controller::cluster::watch::{self, Scope};
 use regent_controller::election::Election;
 use regent_controller::events::Events;
-use regent_controller::health::Pulse;
+use regent_controller::health::Heartbeat;
 use regent_controller::http::{Port, Reply, Service, reply};
 use regent_controller::metrics::Metrics;
 use regent_controller::webhook::Webhook;
-use regent_controller::webhook::certificates::Lives;
-use regent_controller::webhook::keeper::{self, Own, Source};
+use regent_controller::webhook::certificates::Lifetimes;
+use regent_controller::webhook::renewal::{self, Own, Source};
 use regent_controller::webhook::serving::Serving;
 use regent_controller::webhook::store::Store;
 use regent_controller::{names, policy};
@@ -26,22 +26,22 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::args::RunArgs;
-use super::signals::told_to_stop;
+use super::signals::shutdown_signal;
 
-/// A loop that has not turned for this long makes the process unhealthy.
-const STUCK: Duration = Duration::from_secs(180);
-/// Pause before the reconciler starts over.
-const RESTART: Duration = Duration::from_secs(2);
-/// How long a stop waits for what is under way.
-const STOP: Duration = Duration::from_secs(10);
+/// A loop without progress for this long makes the process unhealthy.
+const STALL_TIMEOUT: Duration = Duration::from_secs(180);
+/// Delay before the reconciler restarts.
+const RESTART_DELAY: Duration = Duration::from_secs(2);
+/// How long a shutdown waits for running tasks.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What `/healthz`, `/readyz` and `/metrics` look at.
+/// The state behind `/healthz`, `/readyz` and `/metrics`.
 struct Health {
     metrics: Arc<Metrics>,
     serving: Arc<Serving>,
-    certificate: Arc<Pulse>,
-    election: Arc<Pulse>,
-    sweep: Arc<Pulse>,
+    certificate: Arc<Heartbeat>,
+    election: Arc<Heartbeat>,
+    sweep: Arc<Heartbeat>,
 }
 
 pub(crate) async fn run(args: RunArgs) -> anyhow::Result<()> {
@@ -50,7 +50,7 @@ pub(crate) async fn run(args: RunArgs) -> anyhow::Result<()> {
     let serving = Arc::new(Serving::default());
     let metrics = Arc::new(Metrics::new(Arc::clone(&serving))?);
     let events = Events::start(clients.acting.clone(), Some(args.name.clone()));
-    let pulses = [(); 3].map(|()| Arc::new(Pulse::new()));
+    let pulses = [(); 3].map(|()| Arc::new(Heartbeat::new()));
     let [certificate, election, sweep] = pulses.clone();
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
 
@@ -65,95 +65,93 @@ pub(crate) async fn run(args: RunArgs) -> anyhow::Result<()> {
         sweep,
     };
     tasks.spawn(http.serve(None, Arc::new(health), stop.clone()));
-    tasks.spawn(keeper::keep(source(&args, &clients), Arc::clone(&serving), certificate, stop.clone()));
+    tasks.spawn(renewal::renew(cert_source(&args, &clients), Arc::clone(&serving), certificate, stop.clone()));
     let service = Webhook { options, client: clients.acting.clone(), events: events.clone(), metrics: Arc::clone(&metrics) };
     tasks.spawn(webhook.serve(Some(serving.config()?), Arc::new(service), stop.clone()));
     let rest_hosts = args.rest_hosts.iter().filter(|host| !host.is_empty()).cloned().collect();
     // These processes cannot write Secrets. They read their certificates as files.
     for (secret, hosts) in [(&args.rest_secret, rest_hosts), (&args.gateway_secret, vec!["gateway".to_owned()])] {
         let Some(secret) = secret.as_ref().filter(|secret| !secret.is_empty()) else { continue };
-        let store = Store::new(clients.acting.clone(), &args.namespace, secret, hosts, Lives::default());
-        let own = Own { store, configuration: None, client: clients.acting.clone() };
-        let nobody = (Arc::new(Serving::default()), Arc::new(Pulse::new()));
-        tasks.spawn(keeper::keep(Source::Own(Box::new(own)), nobody.0, nobody.1, stop.clone()));
+        let store = Store::new(clients.acting.clone(), &args.namespace, secret, hosts, Lifetimes::default());
+        let issuer = Own { store, configuration: None, client: clients.acting.clone() };
+        let unused = (Arc::new(Serving::default()), Arc::new(Heartbeat::new()));
+        tasks.spawn(renewal::renew(Source::Own(Box::new(issuer)), unused.0, unused.1, stop.clone()));
     }
     if args.watch_policies {
         tasks.spawn(policy::watch(clients.acting.clone(), Arc::clone(&metrics), stop.clone()));
     }
-    let (leads, led) = tokio::sync::watch::channel(false);
+    let (leading, is_leader) = tokio::sync::watch::channel(false);
     let candidate = Election::new(clients.acting.clone(), &args.namespace, &args.lease, &args.name);
-    tasks.spawn(candidate.run(leads, election, stop.clone()));
-    tasks.spawn(reconcile(args, clients, events, metrics, led, Arc::clone(&pulses[2]), stop.clone()));
+    tasks.spawn(candidate.run(leading, election, stop.clone()));
+    tasks.spawn(reconcile(args, clients, events, metrics, is_leader, Arc::clone(&pulses[2]), stop.clone()));
 
-    told_to_stop()?.await;
+    shutdown_signal()?.await;
     tracing::info!("stops");
     stop.cancel();
     tasks.close();
-    let _late = tokio::time::timeout(STOP, tasks.wait()).await;
+    let _timed_out = tokio::time::timeout(SHUTDOWN_TIMEOUT, tasks.wait()).await;
     Ok(())
 }
 
-/// The Secret of the controller.
-fn store(args: &RunArgs, clients: &Clients) -> Store {
+/// The controller's Secret, with its certificates and token key.
+fn secret_store(args: &RunArgs, clients: &Clients) -> Store {
     let mut hosts = vec![format!("{}.{}.svc", args.webhook_service, args.namespace)];
     hosts.extend(args.webhook_hosts.iter().filter(|host| !host.is_empty()).cloned());
-    Store::new(clients.acting.clone(), &args.namespace, &args.webhook_secret, hosts, Lives::default())
+    Store::new(clients.acting.clone(), &args.namespace, &args.webhook_secret, hosts, Lifetimes::default())
 }
 
-fn source(args: &RunArgs, clients: &Clients) -> Source {
+fn cert_source(args: &RunArgs, clients: &Clients) -> Source {
     match args.webhook_cert_dir.clone().filter(|dir| !dir.as_os_str().is_empty()) {
         Some(dir) => Source::Files(dir),
         None => Source::Own(Box::new(Own {
-            store: store(args, clients),
+            store: secret_store(args, clients),
             configuration: args.webhook_configuration.clone().filter(|name| !name.is_empty()),
             client: clients.acting.clone(),
         })),
     }
 }
 
-/// Reconciles while this replica leads; starts over if the reconciler ends.
+/// Reconciles while this replica is the leader. Restarts the reconciler if it exits.
 async fn reconcile(
     args: RunArgs,
     clients: Clients,
     events: Events,
     metrics: Arc<Metrics>,
-    mut led: tokio::sync::watch::Receiver<bool>,
-    sweep: Arc<Pulse>,
+    mut is_leader: tokio::sync::watch::Receiver<bool>,
+    sweep: Arc<Heartbeat>,
     stop: CancellationToken,
 ) {
-    let store = store(&args, &clients);
+    let store = secret_store(&args, &clients);
     let scope = Scope { namespaces: args.watch_namespaces.into_iter().filter(|name| !name.is_empty()).collect() };
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            gone = led.wait_for(|leads| *leads) => if gone.is_err() { return },
+            result = is_leader.wait_for(|leading| *leading) => if result.is_err() { return },
         }
         let tokens = match store.token_key().await {
             Ok(key) => Tokens::new(&key),
             Err(error) => {
                 tracing::warn!(%error, "cannot load the key for the clusters' API tokens");
-                tokio::time::sleep(RESTART).await;
+                tokio::time::sleep(RESTART_DELAY).await;
                 continue;
             }
         };
         metrics.leader.set(1);
         sweep.beat();
         let reconciler = Reconciler::new(clients.acting.clone(), events.clone(), Arc::clone(&metrics), tokens, names::API_PORT);
-        let turn = stop.child_token();
-        let mut lost = led.clone();
+        let term_stop = stop.child_token();
+        let mut lost = is_leader.clone();
         tokio::select! {
-            () = watch::run(Arc::new(reconciler), clients.clone(), scope.clone(), Arc::clone(&sweep), turn) => {}
-            _ = lost.wait_for(|leads| !leads) => tracing::warn!("another replica reconciles now"),
+            () = watch::run(Arc::new(reconciler), clients.clone(), scope.clone(), Arc::clone(&sweep), term_stop) => {}
+            _ = lost.wait_for(|leading| !leading) => tracing::warn!("another replica reconciles now"),
         }
         metrics.leader.set(0);
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(RESTART) => {}
+            () = tokio::time::sleep(RESTART_DELAY) => {}
         }
     }
 }
-
-// === impl Health ===
 
 impl Service for Health {
     fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
@@ -164,8 +162,8 @@ impl Service for Health {
 impl Health {
     fn route(&self, path: &str) -> Reply {
         match path {
-            "/healthz" => self.verdict(self.stuck()),
-            "/readyz" => self.verdict(self.serving.end().is_none().then(|| "the webhook has no certificate yet".to_owned())),
+            "/healthz" => self.respond(self.stalled_loop()),
+            "/readyz" => self.respond(self.serving.end().is_none().then(|| "the webhook has no certificate yet".to_owned())),
             "/metrics" => {
                 if let Some(age) = self.sweep.age() {
                     self.metrics.sweep_age.set(age.as_secs_f64());
@@ -179,20 +177,20 @@ impl Health {
         }
     }
 
-    fn verdict(&self, fault: Option<String>) -> Reply {
+    fn respond(&self, fault: Option<String>) -> Reply {
         match fault {
             None => reply(StatusCode::OK, "text/plain", "ok\n"),
             Some(fault) => reply(StatusCode::SERVICE_UNAVAILABLE, "text/plain", format!("{fault}\n")),
         }
     }
 
-    /// Only loops that turned before can be stuck: an API server that is away when we start is no reason to start again.
-    fn stuck(&self) -> Option<String> {
-        let stuck = |pulse: &Pulse| pulse.age().is_some_and(|age| age > STUCK);
-        // Both loops turn even while the API server is away.
-        if stuck(&self.election) {
+    /// Only a loop that has run before can stall. An unreachable API server at startup is no reason to restart.
+    fn stalled_loop(&self) -> Option<String> {
+        let is_stalled = |pulse: &Heartbeat| pulse.age().is_some_and(|age| age > STALL_TIMEOUT);
+        // Both loops keep running while the API server is unreachable.
+        if is_stalled(&self.election) {
             return Some("the leader election loop is stalled".to_owned());
         }
-        stuck(&self.certificate).then(|| "the certificate renewal loop is stalled".to_owned())
+        is_stalled(&self.certificate).then(|| "the certificate renewal loop is stalled".to_owned())
     }
 }

@@ -4,11 +4,8 @@ use std::io;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Ends with the first SIGTERM or SIGINT after this call.
-///
-/// # Errors
-/// Signals cannot be heard.
-pub(crate) fn told_to_stop() -> io::Result<impl Future<Output = ()>> {
+/// Completes at the first SIGTERM or SIGINT after this call.
+pub(crate) fn shutdown_signal() -> io::Result<impl Future<Output = ()>> {
     let (mut term, mut int) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     Ok(async move {
         tokio::select! {

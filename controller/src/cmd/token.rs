@@ -12,32 +12,33 @@ use kube::ResourceExt;
 use regent_controller::client::Clients;
 use regent_controller::cluster::secrets::Tokens;
 use regent_controller::names::{self, ClusterName};
-use regent_controller::webhook::certificates::Lives;
+use regent_controller::webhook::certificates::Lifetimes;
 use regent_controller::webhook::store::Store;
 
 use super::args::TokenArgs;
 
-/// Kubernetes takes no larger Secret.
+/// Kubernetes accepts no larger Secret.
 const SIZE_MAX: u64 = 4 << 20;
-/// Where the token is, and since when there are two.
+/// The token's key in the Secret.
 const TOKEN: &str = "token";
-const SINCE: &str = "regent.dev/token-changed";
-/// Every kubelet has brought a changed Secret to its pods within this.
-const KUBELETS: Duration = Duration::from_secs(180);
+/// Annotation: the time of the last rotation step.
+const ROTATED_AT: &str = "regent.dev/token-changed";
+/// Every kubelet delivers a changed Secret to its pods within this time.
+const SYNC_DELAY: Duration = Duration::from_secs(180);
 
-/// Does the step that is due: a new token beside the old one, or the new one alone.
-pub(crate) async fn change(args: &TokenArgs) -> anyhow::Result<()> {
+/// Runs the next rotation step: adds a new token, or removes the old one.
+pub(crate) async fn rotate(args: &TokenArgs) -> anyhow::Result<()> {
     let mut text = String::new();
     std::io::stdin().take(SIZE_MAX).read_to_string(&mut text).context("read the Secret from stdin")?;
-    let how = "kubectl get secret NAME-regent -o json | regent-controller token | kubectl replace -f -";
-    let mut secret: Secret = serde_json::from_str(&text).with_context(|| format!("stdin is not a Secret in JSON: {how}"))?;
+    let usage = "kubectl get secret NAME-regent -o json | regent-controller token | kubectl replace -f -";
+    let mut secret: Secret = serde_json::from_str(&text).with_context(|| format!("stdin is not a Secret in JSON: {usage}"))?;
     let clients = Clients::from_environment().await.context("find the API server")?;
-    let store = Store::new(clients.acting, &args.namespace, &args.webhook_secret, Vec::new(), Lives::default());
+    let store = Store::new(clients.acting, &args.namespace, &args.webhook_secret, Vec::new(), Lifetimes::default());
     let tokens = Tokens::new(&store.token_key().await.context("read the API token key")?);
-    let said = step(&mut secret, &tokens, Timestamp::now())?;
+    let message = step(&mut secret, &tokens, Timestamp::now())?;
     let mut stdout = std::io::stdout();
     writeln!(stdout, "{}", serde_json::to_string(&secret)?).and_then(|()| stdout.flush()).context("write the Secret")?;
-    eprintln!("regent-controller: {said}");
+    eprintln!("regent-controller: {message}");
     Ok(())
 }
 
@@ -47,14 +48,14 @@ fn step(secret: &mut Secret, tokens: &Tokens, now: Timestamp) -> anyhow::Result<
     let cluster =
         ClusterName::parse(&label).with_context(|| format!("Secret {name} does not belong to a cluster: pass NAME-regent"))?;
     let data = secret.data.get_or_insert_default();
-    let Some(present) = data.get(TOKEN).and_then(|token| String::from_utf8(token.0.clone()).ok()) else {
+    let Some(current) = data.get(TOKEN).and_then(|token| String::from_utf8(token.0.clone()).ok()) else {
         bail!("Secret {name} has no '{TOKEN}': pass the cluster's Secret, NAME-regent");
     };
-    let lines: Vec<&str> = present.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    let (text, said) = match lines[..] {
+    let lines: Vec<&str> = current.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let (text, message) = match lines[..] {
         [new, _, ..] => {
-            let since = secret.metadata.annotations.as_ref().and_then(|all| all.get(SINCE)?.parse::<Timestamp>().ok());
-            let left = since.map(|since| KUBELETS.saturating_sub(now.duration_since(since).unsigned_abs())).unwrap_or_default();
+            let since = secret.metadata.annotations.as_ref().and_then(|all| all.get(ROTATED_AT)?.parse::<Timestamp>().ok());
+            let left = since.map(|since| SYNC_DELAY.saturating_sub(now.duration_since(since).unsigned_abs())).unwrap_or_default();
             if !left.is_zero() {
                 bail!("some members may not have the new token yet: repeat this command in {} s", left.as_secs() + 1);
             }
@@ -65,14 +66,14 @@ fn step(secret: &mut Secret, tokens: &Tokens, now: Timestamp) -> anyhow::Result<
             let next =
                 next.context("this cluster's token was rotated too often: the controller would not recognize the next one")?;
             (
-                format!("{next}\n{present}"),
+                format!("{next}\n{current}"),
                 "the new token and the old one are both valid; repeat this command in three minutes to revoke the old one",
             )
         }
     };
     data.insert(TOKEN.to_owned(), ByteString(text.into_bytes()));
-    secret.annotations_mut().insert(SINCE.to_owned(), now.to_string());
-    Ok(said)
+    secret.annotations_mut().insert(ROTATED_AT.to_owned(), now.to_string());
+    Ok(message)
 }
 
 #[cfg(test)]
@@ -84,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_steps_three_minutes_apart_replace_the_token_by_one_that_the_controller_knows() {
+    fn rotation_takes_two_steps_and_yields_a_token_that_the_controller_can_derive() {
         let (tokens, cluster) = (Tokens::new(b"key"), ClusterName::parse("shop").unwrap());
         let old = tokens.of("prod", &cluster);
         let metadata = ObjectMeta {
@@ -96,13 +97,13 @@ mod tests {
         let data = BTreeMap::from([(TOKEN.to_owned(), ByteString(old.clone().into_bytes()))]);
         let mut secret = Secret { metadata, data: Some(data), ..Secret::default() };
         let text = |secret: &Secret| String::from_utf8(secret.data.as_ref().unwrap()[TOKEN].0.clone()).unwrap();
-        let begun: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
-        step(&mut secret, &tokens, begun).unwrap();
+        let start: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
+        step(&mut secret, &tokens, start).unwrap();
         let both = text(&secret);
         let new = both.lines().next().unwrap().to_owned();
         assert_eq!(both, format!("{new}\n{old}"));
-        assert!(step(&mut secret, &tokens, begun + Duration::from_secs(60)).unwrap_err().to_string().contains("in 121 s"));
-        step(&mut secret, &tokens, begun + Duration::from_secs(200)).unwrap();
+        assert!(step(&mut secret, &tokens, start + Duration::from_secs(60)).unwrap_err().to_string().contains("in 121 s"));
+        step(&mut secret, &tokens, start + Duration::from_secs(200)).unwrap();
         assert_eq!(text(&secret), new);
         assert_eq!(tokens.all("prod", &cluster).nth(1), Some(new));
     }

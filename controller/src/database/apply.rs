@@ -7,117 +7,112 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use kube::api::{Api, Patch, PatchParams};
 use kube::{Client, ResourceExt};
-use regent_core::backup::{RestoreWish, UpgradeStep};
+use regent_core::backup::{RestoreAction, UpgradeStep};
 use regent_core::replies::PasswordChanged;
 use regent_core::requests;
 use serde_json::{Value, json};
 
 use super::backup::{Backup, BackupState};
-use super::connection::{Account, Told, secret};
+use super::connection::{Account, Credentials, secret};
 use super::kind::{Database, DatabaseStatus};
-use super::observe::{Looker, Reach};
+use super::observe::{AgentClient, Observer};
 use super::passwords::is_shared;
-use super::plan::{Plan, SOON, Step, plan};
+use super::plan::{FAST_REQUEUE, Plan, Step, plan};
 use super::{readiness, switchover};
 use crate::client::{ApiError, call, find};
 use crate::cluster::agents::AgentError;
 use crate::cluster::api::Objects;
 use crate::cluster::objects::Kind;
-use crate::cluster::secrets::{PROXY_TOKEN, password};
+use crate::cluster::secrets::{PROXY_TOKEN, new_password};
+pub use crate::compat::database_apply::*;
 use crate::names::{BadClusterName, ClusterName};
 
-/// Who writes these objects.
+/// The field manager of all writes.
 const MANAGER: &str = "regent-databases";
 
-/// A look that failed; it is repeated.
+/// A failed reconcile. It is retried.
 #[derive(Debug, thiserror::Error)]
-pub enum LookError {
-    /// The API server.
+pub enum ReconcileError {
     #[error(transparent)]
     Api(#[from] ApiError),
-    /// The kind refuses such names, so it is an older kind.
+    /// An invalid name. The current CRD rejects it, so the installed CRD must be older.
     #[error(transparent)]
     Name(#[from] BadClusterName),
 }
 
-/// A step that was not done.
 #[derive(Debug, thiserror::Error)]
 enum StepError {
-    #[error("{}", words(.0))]
+    #[error("{}", api_message(.0))]
     Api(#[from] ApiError),
     #[error(transparent)]
     Agent(#[from] AgentError),
 }
 
-/// What steps are done with.
 struct StepContext<'a> {
     client: &'a Client,
     namespace: &'a str,
     database: &'a Database,
     cluster: &'a ClusterName,
     objects: Objects,
-    reach: Reach,
+    agents: AgentClient,
 }
 
-/// One look at one database: what is there, what is to be done, what is said. Returns when the next one is wanted.
-///
-/// # Errors
-/// When the API server fails; the look may be repeated at any time.
-pub async fn see_to(client: &Client, database: &Database, agent_port: u16) -> Result<std::time::Duration, LookError> {
+/// Observes one database, runs its plan and writes its status. Returns the requeue delay. It is safe to retry at any time.
+pub async fn reconcile(client: &Client, database: &Database, agent_port: u16) -> Result<std::time::Duration, ReconcileError> {
     let status = database.status.clone().filter(|status| status.observed_generation != readiness::UNOBSERVED);
     let database = &Database { status, ..database.clone() };
     let cluster = ClusterName::parse(&database.name_any())?;
-    let (seen, reach) = Box::pin(Looker::new(client, database, agent_port).look(&cluster)).await?;
+    let (observed, agents) = Box::pin(Observer::new(client, database, agent_port).observe(&cluster)).await?;
     let now = Timestamp::now().to_string();
-    let mut plan = plan(database, &seen, &now);
+    let mut plan = plan(database, &observed, &now);
     let namespace = database.namespace().unwrap_or_default();
-    let objects = Objects::by(MANAGER, client.clone(), &namespace);
-    let hands = StepContext { client, namespace: &namespace, database, cluster: &cluster, objects, reach };
+    let objects = Objects::with_manager(MANAGER, client.clone(), &namespace);
+    let context = StepContext { client, namespace: &namespace, database, cluster: &cluster, objects, agents };
     let mut stored = database.status.clone();
-    if plan.steps.iter().any(Step::counts_once) {
+    if plan.steps.iter().any(Step::is_at_most_once) {
         readiness::summarize(&mut plan.status, stored.as_ref(), &now);
-        // Written down before, and only over what was seen.
-        tell(client, database, stored.as_ref(), &plan, database.resource_version()).await?;
+        // Records an at-most-once step before it runs, and only if the object is unchanged since it was read.
+        write_status(client, database, stored.as_ref(), &plan, database.resource_version()).await?;
         stored = Some(plan.status.clone());
     }
     let mut halted = false;
     for step in plan.steps.clone() {
-        // What is written down as asked is asked for in any case: nobody would do it later.
-        if halted && !step.counts_once() {
+        // An at-most-once step runs even after a failure: it is already recorded, so no later reconcile would run it.
+        if halted && !step.is_at_most_once() {
             continue;
         }
-        let error = match Box::pin(hands.carry_out(&step)).await {
+        let error = match Box::pin(context.execute(&step)).await {
             Err(error) => error,
-            Ok(said) => {
-                // The next look tells of it.
-                plan.again = if matches!(step, Step::Renew { .. }) { plan.again.min(SOON) } else { plan.again };
-                plan = if let Some(number) = said["id"].as_str() { plan.with_restore(number) } else { plan };
+            Ok(reply) => {
+                // Requeues soon, so that the status shows the rotation.
+                plan.again = if matches!(step, Step::Renew { .. }) { plan.again.min(FAST_REQUEUE) } else { plan.again };
+                plan = if let Some(id) = reply["id"].as_str() { plan.with_restore_id(id) } else { plan };
                 continue;
             }
         };
         tracing::warn!(%error, database = database.name_any(), namespace, "a step failed");
         match step {
             Step::HandOver { pod, .. } => plan = after_failed_switchover(plan, database, pod, &error),
-            Step::BringBack { .. } => plan = plan.with_no_restore(error.of_wish(), error.is_refusal()),
-            Step::Upgrade { step: UpgradeStep::Begin, .. } => plan = plan.with_no_upgrade(error.of_wish()),
+            Step::BringBack { .. } => plan = plan.with_restore_error(error.outcome(), error.is_refusal()),
+            Step::Upgrade { step: UpgradeStep::Begin, .. } => plan = plan.with_upgrade_error(error.outcome()),
             Step::MakeWay { .. } | Step::Lower { .. } | Step::Mark { .. } | Step::Annotate { .. } => {}
             Step::AddProxyToken if database.spec.proxy.is_none() => {}
             Step::Grow { .. } => {
                 let remedy = "its StorageClass needs allowVolumeExpansion and the quota must allow the size; or revert `storage`";
                 plan = plan.with_failure(&format!("{error}: {remedy}"), &now);
             }
-            // Of an account that was never told to anybody: what cannot be is remembered, and an older agent is asked again later.
-            Step::Renew { account, told, .. } if told.user.is_empty() => {
+            // The account has no Secret yet. A missing account (422) is recorded, and an older agent is asked again later.
+            Step::Renew { account, told: credentials, .. } if credentials.user.is_empty() => {
                 if matches!(&error, StepError::Agent(AgentError::Refused { status, .. }) if status.as_u16() == 422) {
-                    plan = plan.without(account);
+                    plan = plan.with_missing_account(account);
                 }
             }
             Step::Save { backup, .. } => {
                 let state = BackupState { state: "Waiting".to_owned(), says: error.to_string(), ..BackupState::default() };
-                hands.note(&backup, &state).await?;
-                plan.again = plan.again.min(SOON);
+                context.update_backup(&backup, &state).await?;
+                plan.again = plan.again.min(FAST_REQUEUE);
             }
-            // A volume that cannot grow is no reason to leave the others. The StatefulSet comes last, and would say that all is made.
+            // Unlike a failed expansion, this halts the plan: the StatefulSet comes last, and would mark everything as applied.
             Step::Apply(_) | Step::Make(_) | Step::Publish(_) | Step::Delete(..) => {
                 plan = plan.with_failure(&error.to_string(), &now);
                 halted = true;
@@ -125,23 +120,23 @@ pub async fn see_to(client: &Client, database: &Database, agent_port: u16) -> Re
             _ => plan = plan.with_failure(&error.to_string(), &now),
         }
     }
-    if seen.view.is_some() {
-        plan.status.audited = super::audit::report(seen.changes, &plan.status.audited, &hands.reach).await;
+    if observed.view.is_some() {
+        plan.status.audited = super::audit::report(observed.changes, &plan.status.audited, &context.agents).await;
     }
     readiness::summarize(&mut plan.status, stored.as_ref(), &now);
-    tell(client, database, stored.as_ref(), &plan, None).await?;
+    write_status(client, database, stored.as_ref(), &plan, None).await?;
     Ok(plan.again)
 }
 
 fn after_failed_switchover(mut plan: Plan, database: &Database, primary: String, error: &StepError) -> Plan {
-    let StepError::Agent(AgentError::NotReady(blocker)) = error else { return plan.with_end(error.of_wish()) };
-    let asked = plan.status.switchover.take().unwrap_or_default().asked;
-    plan.status.switchover = Some(switchover::postponed(database, asked, primary, blocker, Timestamp::now()));
+    let StepError::Agent(AgentError::NotReady(blocker)) = error else { return plan.with_switchover_error(error.outcome()) };
+    let request = plan.status.switchover.take().unwrap_or_default().asked;
+    plan.status.switchover = Some(switchover::postponed(database, request, primary, blocker, Timestamp::now()));
     plan
 }
 
-/// What Kubernetes said, without what is for machines.
-fn words(error: &ApiError) -> String {
+/// The API server's message, without the machine-readable details.
+fn api_message(error: &ApiError) -> String {
     match error {
         ApiError::Kube { what, source } => match &**source {
             kube::Error::Api(status) => format!("{what}: {}", status.message.lines().next().unwrap_or_default()),
@@ -151,19 +146,19 @@ fn words(error: &ApiError) -> String {
     }
 }
 
-/// `new` as a merge patch upon `old`: what is no longer there is said to be gone.
-fn with_gone(old: &Value, mut new: Value) -> Value {
+/// `new` as a JSON merge patch on `old`: removed fields become null.
+fn merge_patch(old: &Value, mut new: Value) -> Value {
     if let (Value::Object(old), Value::Object(new)) = (old, &mut new) {
         for (name, before) in old {
-            let now = new.remove(name).map_or(Value::Null, |now| with_gone(before, now));
-            new.insert(name.clone(), now);
+            let after = new.remove(name).map_or(Value::Null, |after| merge_patch(before, after));
+            new.insert(name.clone(), after);
         }
     }
     new
 }
 
-/// With a `revision` only if the object is still as it was then.
-async fn tell(
+/// With a `revision`, the write succeeds only if the object still has that resourceVersion.
+async fn write_status(
     client: &Client,
     database: &Database,
     stored: Option<&DatabaseStatus>,
@@ -175,34 +170,30 @@ async fn tell(
     }
     let api: Api<Database> = Api::namespaced(client.clone(), &database.namespace().unwrap_or_default());
     let name = database.name_any();
-    let mut status = json!({ "status": with_gone(&json!(stored), json!(plan.status)) });
+    let mut status = json!({ "status": merge_patch(&json!(stored), json!(plan.status)) });
     if let Some(revision) = revision {
         status["metadata"] = json!({ "resourceVersion": revision });
     }
-    let (params, wanted) = (PatchParams::default(), Patch::Merge(&status));
-    call(format!("write the status of Database {name}"), api.patch_status(&name, &params, &wanted)).await.map(drop)
+    let (params, patch) = (PatchParams::default(), Patch::Merge(&status));
+    call(format!("write the status of Database {name}"), api.patch_status(&name, &params, &patch)).await.map(drop)
 }
-
-// === impl StepError ===
 
 impl StepError {
     fn is_refusal(&self) -> bool {
         matches!(self, Self::Agent(AgentError::Refused { .. } | AgentError::NotReady(_) | AgentError::Stranger(_)))
     }
 
-    /// What has become of something that counts once.
-    fn of_wish(&self) -> String {
+    /// The status message for a failed at-most-once step.
+    fn outcome(&self) -> String {
         format!("{}: {self}", if self.is_refusal() { "refused" } else { "unknown whether the request was accepted" })
     }
 }
 
-// === impl StepContext ===
-
 impl StepContext<'_> {
-    /// Returns what a member says that is asked for a restore.
-    async fn carry_out(&self, step: &Step) -> Result<Value, StepError> {
+    /// Returns the agent's reply for a restore step, and null otherwise.
+    async fn execute(&self, step: &Step) -> Result<Value, StepError> {
         match step {
-            // Fields that others set stay theirs. These objects are ours, which was looked at before.
+            // Fields of other managers are kept. Ownership was checked when the objects were observed.
             Step::Apply(object) | Step::Publish(object) | Step::ScheduleDisposal(object) => {
                 self.objects.apply(object).await.map(drop)?
             }
@@ -211,45 +202,50 @@ impl StepContext<'_> {
                 let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), self.namespace);
                 let size = json!({ "spec": { "resources": { "requests": { "storage": to } } } });
                 let (params, size) = (PatchParams::default(), Patch::Merge(&size));
-                let how = if matches!(step, Step::Lower { .. }) { "smaller" } else { "larger" };
-                call(format!("make volume {claim} {how}"), api.patch(claim, &params, &size)).await.map(drop)?;
+                let direction = if matches!(step, Step::Lower { .. }) { "smaller" } else { "larger" };
+                call(format!("make volume {claim} {direction}"), api.patch(claim, &params, &size)).await.map(drop)?;
             }
             Step::Mark { claim, data } => {
                 let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), self.namespace);
-                let mark = json!({ "metadata": { "annotations": { super::observed::DATA: data } } });
+                let mark = json!({ "metadata": { "annotations": { super::observed::DATA_VERSION: data } } });
                 let (params, mark) = (PatchParams::default(), Patch::Merge(&mark));
                 call(format!("annotate volume {claim} with its data version"), api.patch(claim, &params, &mark))
                     .await
                     .map(drop)?;
             }
-            Step::HandOver { pod, to } => self.reach.ask(pod, "/switchover", &switchover_to(to.clone())).await.map(drop)?,
+            Step::HandOver { pod, to } => self.agents.post(pod, "/switchover", &switchover_to(to.clone())).await.map(drop)?,
             Step::BringBack { pod, to } => {
-                return Ok(self.reach.ask(pod, "/restore", &json!(requests::Restore::from(to.clone()))).await?);
+                return Ok(self.agents.post(pod, "/restore", &json!(requests::Restore::from(to.clone()))).await?);
             }
             Step::Upgrade { pod, step } => {
-                self.reach.ask(pod, "/restore", &json!(requests::Restore::from(RestoreWish::Upgrade(*step)))).await.map(drop)?;
+                self.agents
+                    .post(pod, "/restore", &json!(requests::Restore::from(RestoreAction::Upgrade(*step))))
+                    .await
+                    .map(drop)?;
             }
-            Step::MakeWay { pod, to } => self.reach.ask(pod, "/switchover", &switchover_to(Some(to.clone()))).await.map(drop)?,
-            Step::Renew { pod, account, told, keep_s } => self.renew(pod, *account, told, *keep_s).await?,
+            Step::MakeWay { pod, to } => {
+                self.agents.post(pod, "/switchover", &switchover_to(Some(to.clone()))).await.map(drop)?
+            }
+            Step::Renew { pod, account, told: credentials, keep_s } => self.rotate(pod, *account, credentials, *keep_s).await?,
             Step::Save { backup, pod, now } => {
-                self.reach.ask(pod, "/backups", &json!({})).await?;
+                self.agents.post(pod, "/backups", &json!({})).await?;
                 let state =
                     BackupState { state: "Making".to_owned(), asked: now.clone(), by: pod.clone(), ..BackupState::default() };
-                self.note(backup, &state).await?;
+                self.update_backup(backup, &state).await?;
             }
-            Step::Note { backup, state } => self.note(backup, state).await?,
+            Step::Note { backup, state } => self.update_backup(backup, state).await?,
             Step::Annotate { backup, annotations } => {
                 let (params, patch) =
                     (PatchParams::default(), Patch::Merge(json!({ "metadata": { "annotations": annotations } })));
                 call(format!("annotate Backup {backup}"), self.backups().patch(backup, &params, &patch)).await.map(drop)?;
             }
             Step::AdoptSnapshot { backup, uid } => self.adopt_snapshot(backup, uid).await?,
-            Step::Snapshot(order) => self.see_to_snapshot(order).await?,
+            Step::Snapshot(order) => self.run_snapshot_step(order).await?,
             Step::Forget(backup) => self.objects.delete(Kind::Backup, backup).await?,
             Step::EndDisposal(job) => self.objects.delete(Kind::CronJob, job).await?,
             Step::Delete(kind, name) => self.objects.delete(*kind, name).await?,
             Step::Scale { set, replicas } => self.scale(set, *replicas).await?,
-            Step::AddProxyToken => self.write_shared(PROXY_TOKEN, &password()).await?,
+            Step::AddProxyToken => self.write_shared(PROXY_TOKEN, &new_password()).await?,
         }
         Ok(Value::Null)
     }
@@ -260,18 +256,19 @@ impl StepContext<'_> {
         call(format!("scale StatefulSet {set}"), api.patch(set, &params, &patch)).await.map(drop)
     }
 
-    /// The server has it before applications hear of it.
-    async fn renew(&self, pod: &str, account: Account, told: &Told, keep_s: u64) -> Result<(), StepError> {
-        // By its first name: another one may not be there after a restore.
+    /// Sets the password on the server before it is published to applications.
+    async fn rotate(&self, pod: &str, account: Account, credentials: &Credentials, keep_s: u64) -> Result<(), StepError> {
+        // Uses the account's original user name, because the alternate one may not exist after a restore.
         let user = account.user();
-        let wish = json!({ "account": user, "password": told.next, "keep_s": keep_s });
-        let answer: PasswordChanged = serde_json::from_value(self.reach.ask(pod, "/passwords", &wish).await?).unwrap_or_default();
+        let body = json!({ "account": user, "password": credentials.next, "keep_s": keep_s });
+        let reply: PasswordChanged =
+            serde_json::from_value(self.agents.post(pod, "/passwords", &body).await?).unwrap_or_default();
         let is_shared = is_shared(account);
-        let told = told.changed(answer.user.as_deref().unwrap_or(user), answer.old_until, is_shared);
+        let credentials = credentials.rotated(reply.user.as_deref().unwrap_or(user), reply.old_until, is_shared);
         if is_shared {
-            self.write_shared("application", &told.password).await?;
+            self.write_shared("application", &credentials.password).await?;
         }
-        self.objects.apply(&secret(self.database, self.cluster, account, &told)).await?;
+        self.objects.apply(&secret(self.database, self.cluster, account, &credentials)).await?;
         Ok(())
     }
 
@@ -283,15 +280,16 @@ impl StepContext<'_> {
         call(format!("write the key {key} of Secret {name}"), api.patch(&name, &params, &patch)).await.map(drop)
     }
 
-    async fn note(&self, backup: &str, state: &BackupState) -> Result<(), ApiError> {
+    async fn update_backup(&self, backup: &str, state: &BackupState) -> Result<(), ApiError> {
         // With new transition times, a repeated status would trigger reconciliations in a loop.
         let stored = find::<Backup>(self.client, self.namespace, backup).await?.and_then(|backup| backup.status);
         let conditions = stored.filter(|stored| !stored.state.is_empty()).unwrap_or_default().conditions;
-        let conditions = readiness::of_backup(&BackupState { conditions, ..state.clone() }, &Timestamp::now().to_string());
+        let conditions =
+            readiness::backup_conditions(&BackupState { conditions, ..state.clone() }, &Timestamp::now().to_string());
         let status = json!({ "status": BackupState { conditions, ..state.clone() } });
-        let (params, wanted) = (PatchParams::default(), Patch::Merge(&status));
+        let (params, patch) = (PatchParams::default(), Patch::Merge(&status));
         let what = format!("write the status of Backup {backup}");
-        call(what, self.backups().patch_status(backup, &params, &wanted)).await.map(drop)
+        call(what, self.backups().patch_status(backup, &params, &patch)).await.map(drop)
     }
 
     fn backups(&self) -> Api<Backup> {
@@ -308,9 +306,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_status_loses_what_is_gone() {
+    fn merge_patch_sets_removed_fields_to_null() {
         let (old, new) = (json!({ "a": 1, "b": { "c": 1, "d": 2 }, "e": [1] }), json!({ "b": { "c": 3 }, "e": [] }));
-        assert_eq!(with_gone(&old, new), json!({ "a": null, "b": { "c": 3, "d": null }, "e": [] }));
-        assert_eq!(with_gone(&Value::Null, json!({ "a": 1 })), json!({ "a": 1 }));
+        assert_eq!(merge_patch(&old, new), json!({ "a": null, "b": { "c": 3, "d": null }, "e": [] }));
+        assert_eq!(merge_patch(&Value::Null, json!({ "a": 1 })), json!({ "a": 1 }));
     }
 }

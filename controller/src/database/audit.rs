@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 
 use super::backup::Backup;
 use super::kind::Database;
-use super::observe::Reach;
+use super::observe::AgentClient;
 
 const CHANGES: &str = "regent.dev/changes";
 const CHANGES_MAX: usize = 20;
@@ -76,10 +76,10 @@ pub(super) fn changes(database: &Database, backups: &[Backup]) -> Vec<Reported> 
 }
 
 /// Reports the changes that are not in `audited` to the agents, and returns the new `status.audited`.
-pub(super) async fn report(changes: Vec<Reported>, audited: &[String], reach: &Reach) -> Vec<String> {
+pub(super) async fn report(changes: Vec<Reported>, audited: &[String], agents: &AgentClient) -> Vec<String> {
     let (mut done, pending): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| audited.contains(&change.request.id));
     for change in pending.into_iter().rev() {
-        if !reach.record(&change).await {
+        if !agents.record(&change).await {
             break;
         }
         done.insert(0, change);

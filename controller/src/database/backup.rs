@@ -92,19 +92,16 @@ pub struct BackupState {
     pub conditions: Vec<Condition>,
 }
 
-// === impl Backup ===
-
 impl Backup {
     pub(super) fn state(&self) -> BackupState {
         self.status.clone().unwrap_or_default()
     }
 
-    /// Whether a member makes it now.
-    pub(super) fn is_being_made(&self) -> bool {
+    pub(super) fn is_running(&self) -> bool {
         self.id().is_none() && self.status.as_ref().is_some_and(|status| status.state == "Making")
     }
 
-    /// Its name in the store, once it is there.
+    /// Its ID in the backup repository, once it is stored.
     pub(super) fn id(&self) -> Option<&str> {
         self.status.as_ref().map(|status| status.id.as_str()).filter(|id| !id.is_empty())
     }

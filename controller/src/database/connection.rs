@@ -1,4 +1,4 @@
-//! Connection Secrets for applications: each parameter, two addresses, and the keys that service bindings expect.
+//! Connection Secrets for applications: each parameter, two URIs, and the keys that service bindings expect.
 //!
 //! They also record a password change from before it is sent to the server until it completes.
 
@@ -10,76 +10,73 @@ use ring::digest::{SHA256, digest};
 use serde_json::json;
 
 use super::kind::{Database, Engine};
-use super::template::{self, MAKER};
+use super::template::{self, MANAGER};
 use crate::cluster::objects::{Kind, Object};
+pub use crate::compat::database_connection::*;
 use crate::names::{self, ClusterName};
 
-/// What stays as it is in an address (RFC 3986, "unreserved").
+/// Characters that are percent-encoded in a URI: all but the "unreserved" ones of RFC 3986.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Key of a password that the server may not have yet.
-pub const NEXT: &str = "next-password";
+pub const NEXT_PASSWORD: &str = "next-password";
 /// Key of the proxies' host name.
 pub(super) const PROXY_HOST: &str = "proxy-host";
-/// Annotation: the last wish for new passwords that this Secret has heard of.
-pub const ASKED: &str = "regent.dev/new-passwords";
-/// Annotation: until when the password before this one is good.
+/// Annotation: the last password rotation request that this Secret has processed.
+pub const ROTATION: &str = "regent.dev/new-passwords";
+/// Annotation: when the previous password expires.
 pub const OLD_UNTIL: &str = "regent.dev/old-password-until";
-/// Annotation: which password of the cluster's own Secret it began with.
-pub const BEGAN: &str = "regent.dev/began-with";
+/// Annotation: the fingerprint of the password in the cluster's Secret that this Secret is based on.
+pub const BASED_ON: &str = "regent.dev/began-with";
 
-/// Annotation: to whose data it belongs. The number is another one when a backup has taken the place of the data.
-pub const LIFE: &str = "regent.dev/life";
+/// Annotation: the data incarnation that the password belongs to. It changes with each restore.
+pub const INCARNATION: &str = "regent.dev/life";
 
 /// An account of a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Account {
     /// Reads and writes rows.
     Application,
-    /// Changes definitions, and owns them.
+    /// Owns the schema and runs DDL.
     Owner,
     /// Only reads.
     Reader,
 }
 
-/// What such a Secret says.
+/// The content of a connection Secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Told {
-    /// How applications log in.
+pub struct Credentials {
     pub user: String,
-    /// The password that is good.
+    /// The current password.
     pub password: String,
-    /// See [`NEXT`].
+    /// The pending password; see [`NEXT_PASSWORD`].
     pub next: Option<String>,
-    /// See [`ASKED`].
+    /// The last rotation request; see [`ROTATION`].
     pub asked: String,
-    /// See [`OLD_UNTIL`]; RFC 3339.
+    /// When the previous password expires, RFC 3339.
     pub old_until: Option<String>,
-    /// See [`BEGAN`].
+    /// The fingerprint of the cluster Secret's password; see [`BASED_ON`].
     pub began: String,
-    /// See [`LIFE`].
+    /// The data incarnation; see [`INCARNATION`].
     pub life: u64,
 }
 
-/// Its name.
+/// The name of the application's connection Secret.
 #[must_use]
 pub fn name(database: &str) -> String {
     Account::Application.secret(database)
 }
 
-/// A password's name for whoever knows it.
+/// A short hash that identifies a password or another text.
 #[must_use]
-pub fn print(password: &str) -> String {
-    hex::encode(&digest(&SHA256, password.as_bytes()).as_ref()[..8])
+pub fn fingerprint(text: &str) -> String {
+    hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..8])
 }
 
-// === impl Account ===
-
 impl Account {
-    /// All of them.
     pub const ALL: [Self; 3] = [Self::Application, Self::Owner, Self::Reader];
 
-    /// Its Secret.
+    /// The name of the account's Secret.
     #[must_use]
     pub fn secret(self, database: &str) -> String {
         let suffix = match self {
@@ -90,9 +87,9 @@ impl Account {
         format!("{database}-{suffix}")
     }
 
-    /// As requests name it; nothing is the application's.
+    /// Parses an account name in a request. An empty name means the application account.
     #[must_use]
-    pub fn named(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         match text {
             "" | "application" => Some(Self::Application),
             "owner" => Some(Self::Owner),
@@ -101,7 +98,7 @@ impl Account {
         }
     }
 
-    /// How the server knows it.
+    /// The user name on the database server.
     #[must_use]
     pub fn user(self) -> &'static str {
         match self {
@@ -112,12 +109,12 @@ impl Account {
     }
 }
 
-/// What applications are told, by its keys.
+/// The keys and values of a connection Secret.
 fn content(
     namespace: &str,
     cluster: &ClusterName,
     engine: Engine,
-    told: &Told,
+    creds: &Credentials,
     proxy: Option<&str>,
 ) -> BTreeMap<&'static str, String> {
     let (host, port, app) = (format!("{}.{namespace}.svc", cluster.primary()), engine.port(), names::APPLICATION);
@@ -126,10 +123,10 @@ fn content(
         Engine::Mysql => ("mysql", "mysql"),
         Engine::Mariadb => ("mysql", "mariadb"),
     };
-    let (user, safe) = (&told.user, utf8_percent_encode(&told.password, RESERVED));
-    let uri = |host: &str| format!("{scheme}://{user}:{safe}@{host}:{port}/{app}");
-    let jdbc_uri = |host: &str| format!("jdbc:{driver}://{host}:{port}/{app}?user={user}&password={safe}");
-    let mut all = BTreeMap::from([
+    let (user, encoded) = (&creds.user, utf8_percent_encode(&creds.password, RESERVED));
+    let uri = |host: &str| format!("{scheme}://{user}:{encoded}@{host}:{port}/{app}");
+    let jdbc_uri = |host: &str| format!("jdbc:{driver}://{host}:{port}/{app}?user={user}&password={encoded}");
+    let mut data = BTreeMap::from([
         ("type", scheme.to_owned()),
         ("provider", "regent".to_owned()),
         ("uri", uri(&host)),
@@ -139,30 +136,30 @@ fn content(
         ("port", port.to_string()),
         ("user", user.clone()),
         ("username", user.clone()),
-        ("password", told.password.clone()),
+        ("password", creds.password.clone()),
         ("database", app.to_owned()),
     ]);
     if let Some(host) = proxy {
-        all.extend([(PROXY_HOST, host.to_owned()), ("proxy-uri", uri(host)), ("proxy-jdbc-uri", jdbc_uri(host))]);
+        data.extend([(PROXY_HOST, host.to_owned()), ("proxy-uri", uri(host)), ("proxy-jdbc-uri", jdbc_uri(host))]);
     }
-    all.extend(told.next.iter().map(|next| (NEXT, next.clone())));
-    all
+    data.extend(creds.next.iter().map(|next| (NEXT_PASSWORD, next.clone())));
+    data
 }
 
-/// The object. It goes with the Database.
+/// An account's connection Secret. The Database owns it.
 #[must_use]
-pub fn secret(database: &Database, cluster: &ClusterName, account: Account, told: &Told) -> Object {
+pub fn secret(database: &Database, cluster: &ClusterName, account: Account, creds: &Credentials) -> Object {
     let namespace = database.metadata.namespace.as_deref().unwrap_or_default();
-    let content = content(namespace, cluster, database.spec.engine, told, super::proxy::host(database));
+    let content = content(namespace, cluster, database.spec.engine, creds, super::proxy::host(database));
     let kind = format!("servicebinding.io/{}", content["type"]);
     let name = account.secret(cluster.as_str());
     let body = json!({
         "apiVersion": "v1", "kind": "Secret", "type": kind,
         "metadata": {
             "name": name, "namespace": database.metadata.namespace, "ownerReferences": [template::owner(database)],
-            "labels": { names::MANAGED_BY: MAKER, names::CLUSTER: cluster.as_str() },
-            "annotations": { ASKED: told.asked, BEGAN: told.began, OLD_UNTIL: told.old_until.as_deref().unwrap_or_default(),
-                LIFE: told.life.to_string() },
+            "labels": { names::MANAGED_BY: MANAGER, names::CLUSTER: cluster.as_str() },
+            "annotations": { ROTATION: creds.asked, BASED_ON: creds.began, OLD_UNTIL: creds.old_until.as_deref().unwrap_or_default(),
+                INCARNATION: creds.life.to_string() },
         },
         // Not `stringData`: a key that is left out later would stay.
         "data": content.into_iter().map(|(key, value)| (key, ByteString(value.into_bytes()))).collect::<BTreeMap<_, _>>(),
@@ -175,12 +172,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_of_any_characters_stays_one_in_an_address() {
+    fn password_is_percent_encoded_in_uris() {
         let cluster = ClusterName::parse("shop").unwrap();
-        let told = Told { user: "app".to_owned(), password: "a/b@c:d?é-1".to_owned(), ..Told::default() };
-        let content = content("prod", &cluster, Engine::Postgres, &told, None);
+        let creds = Credentials { user: "app".to_owned(), password: "a/b@c:d?é-1".to_owned(), ..Credentials::default() };
+        let content = content("prod", &cluster, Engine::Postgres, &creds, None);
         assert_eq!(content["uri"], "postgresql://app:a%2Fb%40c%3Ad%3F%C3%A9-1@shop-primary.prod.svc:5432/app");
         assert_eq!(content["password"], "a/b@c:d?é-1");
-        assert!(content["jdbc-uri"].ends_with("&password=a%2Fb%40c%3Ad%3F%C3%A9-1") && !content.contains_key(NEXT));
+        assert!(content["jdbc-uri"].ends_with("&password=a%2Fb%40c%3Ad%3F%C3%A9-1") && !content.contains_key(NEXT_PASSWORD));
     }
 }

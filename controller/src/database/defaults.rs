@@ -2,32 +2,30 @@
 
 use super::kind::{Backup, Database};
 
-/// As a store: there are to be no backups.
+/// The repository value that disables backups.
 const NONE: &str = "none";
 
-/// What the installation has for all.
 #[derive(Clone, Debug, Default)]
 pub struct Defaults {
-    /// Where backups go; an empty store is none.
+    /// The default backup configuration. An empty `store` means that there is no repository.
     pub backup: Backup,
     /// The Regent image that proxies run.
     pub image: String,
 }
 
-// === impl Defaults ===
-
 impl Defaults {
-    /// `database`, as it is meant.
+    /// Returns `database` with the defaults filled in.
     #[must_use]
     pub fn complete(&self, database: &Database) -> Database {
         let mut database = database.clone();
-        let own = database.spec.backup.get_or_insert_default();
-        if own.store.is_empty() && own.claim.is_some() {
-            own.store.push_str("file:///backups");
-        } else if own.store.is_empty() {
-            // The keys of one store are of no use in another.
+        let spec = database.spec.backup.get_or_insert_default();
+        if spec.store.is_empty() && spec.claim.is_some() {
+            spec.store.push_str("file:///backups");
+        } else if spec.store.is_empty() {
+            // Default credentials apply only to the default repository.
             let Backup { store, secret, key_secret, .. } = self.backup.clone();
-            (own.store, own.secret, own.key_secret) = (store, own.secret.take().or(secret), own.key_secret.take().or(key_secret));
+            (spec.store, spec.secret, spec.key_secret) =
+                (store, spec.secret.take().or(secret), spec.key_secret.take().or(key_secret));
         }
         if let Some(proxy) = &mut database.spec.proxy {
             proxy.image.get_or_insert_with(|| self.image.clone());
@@ -36,18 +34,16 @@ impl Defaults {
     }
 }
 
-// === impl Database ===
-
 impl Database {
-    /// How backups are made, if there are to be any.
+    /// The backup configuration, if backups are enabled.
     #[must_use]
-    pub fn saves(&self) -> Option<&Backup> {
+    pub fn backup_config(&self) -> Option<&Backup> {
         self.spec.backup.as_ref().filter(|backup| !backup.store.is_empty() && backup.store != NONE)
     }
 
-    /// Whether somebody has decided that there are none.
+    /// Whether the user has explicitly disabled backups.
     #[must_use]
-    pub fn renounces_backups(&self) -> bool {
+    pub fn backups_disabled(&self) -> bool {
         self.spec.backup.as_ref().is_some_and(|backup| backup.store == NONE)
     }
 }
@@ -59,25 +55,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_store_of_the_installation_counts_where_a_database_names_none() {
+    fn default_repository_applies_if_a_database_specifies_none() {
         let backup = serde_json::from_value(json!({ "store": "s3://all/regent", "secret": "keys" })).unwrap();
         let (defaults, none) = (Defaults { backup, ..Defaults::default() }, Defaults::default());
-        let saves = |defaults: &Defaults, own: serde_json::Value| {
-            let spec = serde_json::from_value(json!({ "engine": "mysql", "backup": own })).unwrap();
-            let whole = defaults.complete(&Database::new("shop", spec));
-            let told = whole.saves().map(|backup| format!("{} {}", backup.store, backup.secret.as_deref().unwrap_or("-")));
-            (told.unwrap_or_default(), whole.renounces_backups())
+        let resolve = |defaults: &Defaults, section: serde_json::Value| {
+            let spec = serde_json::from_value(json!({ "engine": "mysql", "backup": section })).unwrap();
+            let database = defaults.complete(&Database::new("shop", spec));
+            let summary =
+                database.backup_config().map(|backup| format!("{} {}", backup.store, backup.secret.as_deref().unwrap_or("-")));
+            (summary.unwrap_or_default(), database.backups_disabled())
         };
-        for (own, expected) in [
+        for (section, expected) in [
             (json!(null), "s3://all/regent keys"),
             (json!({ "keep": "30d" }), "s3://all/regent keys"),
             (json!({ "secret": "mine" }), "s3://all/regent mine"),
             (json!({ "claim": "nfs" }), "file:///backups -"),
             (json!({ "store": "s3://own" }), "s3://own -"),
         ] {
-            assert_eq!(saves(&defaults, own.clone()), (expected.to_owned(), false), "{own}");
+            assert_eq!(resolve(&defaults, section.clone()), (expected.to_owned(), false), "{section}");
         }
-        assert_eq!(saves(&defaults, json!({ "store": "none" })), (String::new(), true));
-        assert_eq!(saves(&none, json!(null)), (String::new(), false));
+        assert_eq!(resolve(&defaults, json!({ "store": "none" })), (String::new(), true));
+        assert_eq!(resolve(&none, json!(null)), (String::new(), false));
     }
 }

@@ -412,10 +412,7 @@ fn anything(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
     schemars::json_schema!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true })
 }
 
-// === impl Engine ===
-
 impl Engine {
-    /// As the agents know it.
     #[must_use]
     pub fn kind(self) -> EngineKind {
         match self {
@@ -425,7 +422,7 @@ impl Engine {
         }
     }
 
-    /// As annotations and settings say it.
+    /// The name used in annotations and configuration.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -435,9 +432,9 @@ impl Engine {
         }
     }
 
-    /// The version of a new database that asks for none.
+    /// The version of a new database that specifies none.
     #[must_use]
-    pub fn newest(self) -> &'static str {
+    pub fn default_version(self) -> &'static str {
         match self {
             Self::Mysql => "9.7",
             Self::Mariadb => "11.8",
@@ -445,17 +442,15 @@ impl Engine {
         }
     }
 
-    /// The port of its clients.
+    /// The client port.
     #[must_use]
     pub fn port(self) -> u16 {
         if self == Self::Postgres { 5432 } else { 3306 }
     }
 }
 
-// === impl Durability ===
-
 impl Durability {
-    /// As the cluster's settings say it.
+    /// The name used in the cluster's settings.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

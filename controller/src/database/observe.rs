@@ -1,13 +1,14 @@
 //! Reads the observed state of one database.
 
+mod agent_client;
 mod disposers;
 mod proxy;
-mod reach;
-mod volumes;
+mod snapshots;
 mod witness;
 
 use std::collections::BTreeMap;
 
+pub use agent_client::AgentClient;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Event, PersistentVolumeClaim, Pod, Secret, ServiceAccount};
@@ -15,47 +16,41 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::api::{Api, ListParams, ObjectMeta};
 use kube::core::NamespaceResourceScope;
 use kube::{Client, Resource, ResourceExt};
-pub use reach::Reach;
 use serde::de::DeserializeOwned;
 
 use super::audit;
 use super::backup::disposal::Disposers;
 use super::backup::volumes::obstacle;
 use super::backup::{Backup, Method, snapshot_disposal};
-use super::connection::{self, Account, Told};
+use super::connection::{self, Account, Credentials};
 use super::kind::{Database, Origin};
-use super::observed::{Claim, ObservedState, Set, has_primary, refused_pod, renewed, trouble, unlabelled};
-use super::plan::server;
+use super::observed::{Claim, ObservedSet, ObservedState, creation_error, has_primary, pod_problem, unlabelled, updated_pods};
+use super::plan::running_primary;
 use super::restore;
 use super::restore::from_snapshot;
-use super::restore::origin::{Found, copy, found};
-use super::template::MAKER;
+use super::restore::origin::{ResolvedOrigin, copy_secret, resolve};
+use super::template::MANAGER;
 use crate::client::{ApiError, call, find};
-use crate::cluster::secrets::password;
+use crate::cluster::secrets::new_password;
+pub use crate::compat::database_observe::*;
 use crate::names::{self, ClusterName};
 
-/// Looks at the objects of one namespace.
-pub struct Looker<'a> {
+pub struct Observer<'a> {
     client: &'a Client,
     namespace: String,
     database: &'a Database,
     agent_port: u16,
 }
 
-// === impl Looker ===
-
-impl<'a> Looker<'a> {
-    /// For one database, whose agents answer at `agent_port` of their pods.
+impl<'a> Observer<'a> {
+    /// `agent_port` is the agents' API port in their pods.
     #[must_use]
     pub fn new(client: &'a Client, database: &'a Database, agent_port: u16) -> Self {
         Self { client, namespace: database.namespace().unwrap_or_default(), database, agent_port }
     }
 
-    /// Everything that decisions need, and a way to the agents.
-    ///
-    /// # Errors
-    /// When the API server does not tell.
-    pub async fn look(&self, cluster: &ClusterName) -> Result<(ObservedState, Reach), ApiError> {
+    /// Returns all state that planning needs, and a client for the agents.
+    pub async fn observe(&self, cluster: &ClusterName) -> Result<(ObservedState, AgentClient), ApiError> {
         let name = cluster.as_str();
         let set = self.get::<StatefulSet>(name).await?;
         let mut secrets = Vec::new();
@@ -65,36 +60,39 @@ impl<'a> Looker<'a> {
         let account = self.get::<ServiceAccount>(name).await?;
         let policy = self.get::<NetworkPolicy>(name).await?;
         let witness = self.witness_set(name).await?;
-        let places = [
+        let objects = [
             ("StatefulSet", set.as_ref().map(|found| &found.metadata)),
             ("StatefulSet", witness.as_ref().map(|found| &found.metadata)),
             ("ServiceAccount", account.as_ref().map(|found| &found.metadata)),
             ("NetworkPolicy", policy.as_ref().map(|found| &found.metadata)),
         ];
-        // An older database goes on without those that came later.
-        let is_later = |(account, secret): &(Account, Secret)| {
+        // An existing database keeps running if the name of its owner or reader Secret is taken. Those Secrets were added later.
+        let is_skipped = |(account, secret): &(Account, Secret)| {
             set.is_some() && *account != Account::Application && !self.is_ours(&secret.metadata)
         };
-        let untold = secrets.extract_if(.., |one| is_later(one)).map(|(account, _)| account).collect();
-        let places = places.into_iter().chain(secrets.iter().map(|(_, secret)| ("Secret", Some(&secret.metadata))));
-        let theirs = places.filter_map(|(kind, found)| Some((kind, found.filter(|found| !self.is_ours(found))?)));
-        let taken: Vec<String> =
-            theirs.map(|(kind, found)| format!("{kind} {}", found.name.as_deref().unwrap_or_default())).collect();
-        let has = set.as_ref().map_or(0, |set| Set::of(set).members);
-        let in_the_way = self.foreign_claims(name, has..self.database.spec.members).await?;
-        let of_it = ListParams::default().labels(&format!("{}={name}", names::CLUSTER));
-        let mut pods = self.list::<Pod>(&of_it).await?;
-        let taken =
-            if taken.is_empty() && set.is_none() { [in_the_way.clone(), foreign_pods(name, &pods)].concat() } else { taken };
-        if !taken.is_empty() {
-            return Ok((ObservedState { taken, ..ObservedState::default() }, Reach::nobody(self.agent_port)));
+        let skipped = secrets.extract_if(.., |each| is_skipped(each)).map(|(account, _)| account).collect();
+        let objects = objects.into_iter().chain(secrets.iter().map(|(_, secret)| ("Secret", Some(&secret.metadata))));
+        let foreign = objects.filter_map(|(kind, found)| Some((kind, found.filter(|found| !self.is_ours(found))?)));
+        let conflicts: Vec<String> =
+            foreign.map(|(kind, found)| format!("{kind} {}", found.name.as_deref().unwrap_or_default())).collect();
+        let members = set.as_ref().map_or(0, |set| ObservedSet::of(set).members);
+        let foreign_claims = self.foreign_claims(name, members..self.database.spec.members).await?;
+        let params = ListParams::default().labels(&format!("{}={name}", names::CLUSTER));
+        let mut pods = self.list::<Pod>(&params).await?;
+        let conflicts = if conflicts.is_empty() && set.is_none() {
+            [foreign_claims.clone(), foreign_pods(name, &pods)].concat()
+        } else {
+            conflicts
+        };
+        if !conflicts.is_empty() {
+            return Ok((ObservedState { taken: conflicts, ..ObservedState::default() }, AgentClient::empty(self.agent_port)));
         }
-        let mut claims = self.list::<PersistentVolumeClaim>(&of_it).await?;
+        let mut claims = self.list::<PersistentVolumeClaim>(&params).await?;
         claims.retain(|claim| !names::is_witness(claim.labels()));
-        let begun = from_snapshot::begun(self.database, &claims);
+        let resumed = from_snapshot::recorded_origin(self.database, &claims);
         let origin = match &self.database.spec.from {
-            Some(_) if set.is_none() && begun.is_some() => begun.map(Ok),
-            // A StatefulSet that somebody has deleted before the first server ran, or with its volumes, must not come back without it.
+            Some(_) if set.is_none() && resumed.is_some() => resumed.map(Ok),
+            // If the StatefulSet was deleted before its first server ran, or with its volumes, it needs its source again.
             Some(from) if from.store.is_none() && set.is_none() && (claims.is_empty() || !self.has_served()) => {
                 Some(Box::pin(self.origin(from)).await?)
             }
@@ -105,43 +103,44 @@ impl<'a> Looker<'a> {
         let mut identities: Vec<_> = records.iter().filter_map(super::readiness::refresh).collect();
         identities.extend(records.iter_mut().flat_map(|backup| super::backup::identity::reconcile(self.database, backup)));
         let (changes, unmarked) = (audit::changes(self.database, &records), snapshot_disposal::unmarked(self.database, &records));
-        let (snapshots, planned) = self.snapshots(&mut records).await;
+        let (snapshots, scheduled) = self.snapshots(&mut records).await;
         let secret = self.get::<Secret>(&cluster.shared()).await?;
-        let reach = Reach::new(&pods, self.agent_port, self.get::<ConfigMap>(&cluster.shared()).await?.as_ref(), secret.as_ref());
-        let view = reach.view().await;
+        let agents =
+            AgentClient::new(&pods, self.agent_port, self.get::<ConfigMap>(&cluster.shared()).await?.as_ref(), secret.as_ref());
+        let view = agents.view().await;
         let witness_pods: Vec<Pod> = pods.extract_if(.., |pod| names::is_witness(pod.labels())).collect();
         let witness = self.witness(witness, &witness_pods).await;
-        let primary = view.as_ref().and_then(server);
-        let backups = match primary.filter(|_| self.database.saves().is_some()) {
-            Some(primary) => reach.backups(primary).await,
+        let primary = view.as_ref().and_then(running_primary);
+        let backups = match primary.filter(|_| self.database.backup_config().is_some()) {
+            Some(primary) => agents.backups(primary).await,
             None => None,
         };
         let primary_pod = pods.iter().find(|pod| pod.metadata.name.as_deref() == primary);
-        let disposers = Box::pin(self.disposers(primary_pod, &reach)).await?;
-        let making = records.iter().find(|record| record.is_being_made()).map(|record| record.state().by);
-        let maker = match making {
-            Some(pod) => reach.backups(&pod).await,
+        let disposers = Box::pin(self.disposers(primary_pod, &agents)).await?;
+        let running_on = records.iter().find(|record| record.is_running()).map(|record| record.state().by);
+        let runner_status = match running_on {
+            Some(pod) => agents.backups(&pod).await,
             None => None,
         };
-        let set = set.as_ref().map(Set::of);
-        let is_open = restore::is_open(self.database) || set.as_ref().is_some_and(|set| set.older.is_some());
-        let restores = if is_open { reach.restores().await } else { BTreeMap::new() };
-        let missing =
+        let set = set.as_ref().map(ObservedSet::of);
+        let is_restoring = restore::is_pending(self.database) || set.as_ref().is_some_and(|set| set.older.is_some());
+        let restores = if is_restoring { agents.restores().await } else { BTreeMap::new() };
+        let lacks_pods =
             self.database.spec.running && set.as_ref().is_some_and(|set| pods.len() < usize::try_from(set.members).unwrap_or(0));
-        let trouble = match trouble(&pods) {
-            None if missing => self.not_made(name).await,
+        let problem = match pod_problem(&pods) {
+            None if lacks_pods => self.create_failure(name).await,
             found => found,
         };
-        let trouble = match trouble {
+        let problem = match problem {
             None if view.is_none() => self.missing_schema().await?,
             found => found,
         };
         let proxy = Box::pin(self.proxy(secret.as_ref(), &secrets)).await?;
         let unusable_claim = Box::pin(self.unusable_claim(set.as_ref(), origin.as_ref())).await?;
-        let seen = ObservedState {
-            taken,
-            in_the_way,
-            renewed: set.as_ref().map(|set| renewed(&pods, &set.revision)).unwrap_or_default(),
+        let observed = ObservedState {
+            taken: conflicts,
+            in_the_way: foreign_claims,
+            renewed: set.as_ref().map(|set| updated_pods(&pods, &set.revision)).unwrap_or_default(),
             set,
             origin,
             claims: claims.iter().filter_map(|claim| Claim::at(claim, name, Timestamp::now())).collect(),
@@ -151,29 +150,29 @@ impl<'a> Looker<'a> {
             lacks: account.is_none() || policy.is_none(),
             view,
             backups,
-            maker,
+            maker: runner_status,
             restores,
             records,
             identities,
             snapshots,
-            planned,
+            planned: scheduled,
             changes,
             proxy,
             witness,
             unusable_claim,
             disposers: Disposers { unmarked, ..disposers },
-            password: secret.as_ref().and_then(|secret| text(secret, "application")),
-            fresh: [password(), password(), password()],
-            untold,
-            told: secrets.iter().map(|(account, secret)| (*account, told(secret))).collect(),
-            trouble,
+            password: secret.as_ref().and_then(|secret| secret_value(secret, "application")),
+            fresh: [new_password(), new_password(), new_password()],
+            untold: skipped,
+            told: secrets.iter().map(|(account, secret)| (*account, credentials(secret))).collect(),
+            trouble: problem,
         };
-        Ok((seen, reach))
+        Ok((observed, agents))
     }
 
-    /// Claims that the pods of these numbers would mount by their names, and that are not of a cluster of this name.
-    async fn foreign_claims(&self, name: &str, numbers: std::ops::Range<i32>) -> Result<Vec<String>, ApiError> {
-        if numbers.is_empty() {
+    /// Claims that pods with these ordinals would mount by name, but that do not belong to the cluster `name`.
+    async fn foreign_claims(&self, name: &str, ordinals: std::ops::Range<i32>) -> Result<Vec<String>, ApiError> {
+        if ordinals.is_empty() {
             return Ok(Vec::new());
         }
         let others = ListParams::default().labels(&format!("{}!={name}", names::CLUSTER));
@@ -181,7 +180,7 @@ impl<'a> Looker<'a> {
         Ok(others
             .iter()
             .filter_map(|claim| Claim::of(claim, name))
-            .filter(|claim| numbers.contains(&claim.number))
+            .filter(|claim| ordinals.contains(&claim.number))
             .map(|claim| format!("PersistentVolumeClaim {}", claim.name))
             .collect())
     }
@@ -189,51 +188,51 @@ impl<'a> Looker<'a> {
     /// Checked before a running pod is replaced by one that could not start.
     async fn unusable_claim(
         &self,
-        set: Option<&Set>,
-        origin: Option<&Result<Found, String>>,
+        set: Option<&ObservedSet>,
+        origin: Option<&Result<ResolvedOrigin, String>>,
     ) -> Result<Option<String>, ApiError> {
         let spec = &self.database.spec;
-        let place = set.map_or_else(|| Some(&origin?.as_ref().ok()?.place), |set| set.from.as_ref());
-        let source = spec.from.as_ref().and_then(|from| from.claim.as_ref().or_else(|| place?.claim.as_ref()));
-        let own = self.database.saves().and_then(|backup| backup.claim.as_ref());
-        for name in own.into_iter().chain(source).filter(|_| spec.running) {
-            if let Some(why) = obstacle(name, find(self.client, &self.namespace, name).await?.as_ref(), spec.members) {
-                return Ok(Some(why));
+        let location = set.map_or_else(|| Some(&origin?.as_ref().ok()?.place), |set| set.from.as_ref());
+        let source = spec.from.as_ref().and_then(|from| from.claim.as_ref().or_else(|| location?.claim.as_ref()));
+        let repo = self.database.backup_config().and_then(|backup| backup.claim.as_ref());
+        for name in repo.into_iter().chain(source).filter(|_| spec.running) {
+            if let Some(reason) = obstacle(name, find(self.client, &self.namespace, name).await?.as_ref(), spec.members) {
+                return Ok(Some(reason));
             }
         }
         Ok(None)
     }
 
-    /// Whether there are data of its own.
+    /// Whether a primary has ever run, so that the database has its own data.
     fn has_served(&self) -> bool {
         let data = self.database.status.as_ref().and_then(|status| status.data_version.as_deref());
         data.is_some_and(|version| !version.is_empty())
     }
 
-    /// Made for this very object, or left over from one of its name.
-    fn is_ours(&self, found: &ObjectMeta) -> bool {
-        let labels = found.labels.as_ref();
-        let made = labels.and_then(|labels| labels.get(names::MANAGED_BY)).is_some_and(|maker| maker == MAKER);
-        let owners = found.owner_references.as_deref().unwrap_or_default();
-        made && (owners.is_empty() || owners.iter().any(|owner| Some(&owner.uid) == self.database.metadata.uid.as_ref()))
+    /// Whether the object was created for this Database, or left over from an earlier one with its name.
+    fn is_ours(&self, object: &ObjectMeta) -> bool {
+        let labels = object.labels.as_ref();
+        let is_managed = labels.and_then(|labels| labels.get(names::MANAGED_BY)).is_some_and(|manager| manager == MANAGER);
+        let owners = object.owner_references.as_deref().unwrap_or_default();
+        is_managed && (owners.is_empty() || owners.iter().any(|owner| Some(&owner.uid) == self.database.metadata.uid.as_ref()))
     }
 
-    /// The other database whose backups it begins with. What a person must change is no failure of this look.
-    async fn origin(&self, from: &Origin) -> Result<Result<Found, String>, ApiError> {
+    /// Resolves `spec.from`. The inner error is for the user to fix, and does not fail the reconcile.
+    async fn origin(&self, from: &Origin) -> Result<Result<ResolvedOrigin, String>, ApiError> {
         let namespace = from.namespace.as_deref().unwrap_or(&self.namespace);
         match self.origin_in(namespace, from).await {
             Err(error) if error.code() == Some(403) => Ok(Err(format!(
                 "Regent has no access to the namespace {namespace}: add it to `watchNamespaces` in the chart, or set `from: \
                  {{store: …}}`"
             ))),
-            found => found,
+            result => result,
         }
     }
 
-    async fn origin_in(&self, namespace: &str, from: &Origin) -> Result<Result<Found, String>, ApiError> {
+    async fn origin_in(&self, namespace: &str, from: &Origin) -> Result<Result<ResolvedOrigin, String>, ApiError> {
         let api: Api<Backup> = Api::namespaced(self.client.clone(), namespace);
         let mut backups = call(format!("list Backups of {namespace}"), api.list(&ListParams::default())).await?.items;
-        backups.iter_mut().for_each(super::backup::identity::recall);
+        backups.iter_mut().for_each(super::backup::identity::recover);
         let backup = match &from.backup {
             Some(name) => match backups.iter().find(|backup| backup.name_any() == *name) {
                 Some(backup) => Some(backup),
@@ -242,57 +241,57 @@ impl<'a> Looker<'a> {
             None => None,
         };
         if let Some(snapshot) = backup.filter(|backup| backup.spec.method == Method::Snapshot) {
-            return Box::pin(self.of_snapshot(namespace, from, snapshot, &backups)).await;
+            return Box::pin(self.snapshot_origin(namespace, from, snapshot, &backups)).await;
         }
-        self.of_store(namespace, from, backup, &backups).await
+        self.repository_origin(namespace, from, backup, &backups).await
     }
 
-    /// `backups` are all of that namespace.
-    async fn of_store(
+    /// Resolves a source in a backup repository. `backups` are all those in `namespace`.
+    async fn repository_origin(
         &self,
         namespace: &str,
         from: &Origin,
         backup: Option<&Backup>,
         backups: &[Backup],
-    ) -> Result<Result<Found, String>, ApiError> {
+    ) -> Result<Result<ResolvedOrigin, String>, ApiError> {
         let name = backup.map(|backup| &backup.spec.database).or(from.database.as_ref()).cloned().unwrap_or_default();
-        let Some(other) = find::<Database>(self.client, namespace, &name).await? else {
-            let words = "recreate this Database with the right name, or with `from: {store: …}` if only backups remain";
-            return Ok(Err(format!("there is no Database {name} in the namespace {namespace}: {words}")));
+        let Some(source) = find::<Database>(self.client, namespace, &name).await? else {
+            let remedy = "recreate this Database with the right name, or with `from: {store: …}` if only backups remain";
+            return Ok(Err(format!("there is no Database {name} in the namespace {namespace}: {remedy}")));
         };
-        let mut found = match found(self.database, from, &other, backup, backups) {
-            Ok(found) if namespace != self.namespace => found,
-            done => return Ok(done),
+        let mut origin = match resolve(self.database, from, &source, backup, backups) {
+            Ok(origin) if namespace != self.namespace => origin,
+            result => return Ok(result),
         };
-        for (secret, suffix) in [(&mut found.place.secret, "from"), (&mut found.place.key_secret, "from-key")] {
-            let Some(theirs) = secret.as_mut() else { continue };
-            let own = format!("{}-{suffix}", self.database.name_any());
-            if self.get::<Secret>(&own).await?.is_some_and(|there| !self.is_ours(&there.metadata)) {
+        for (secret, suffix) in [(&mut origin.place.secret, "from"), (&mut origin.place.key_secret, "from-key")] {
+            let Some(original) = secret.as_mut() else { continue };
+            let copy_name = format!("{}-{suffix}", self.database.name_any());
+            if self.get::<Secret>(&copy_name).await?.is_some_and(|existing| !self.is_ours(&existing.metadata)) {
                 return Ok(Err(format!(
-                    "Secret {own} exists and was not created for this Database: remove it, or choose another name"
+                    "Secret {copy_name} exists and was not created for this Database: remove it, or choose another name"
                 )));
             }
             let api: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
-            let Some(keys) = call(format!("read Secret {namespace}/{theirs}"), api.get_opt(theirs)).await? else {
+            let Some(keys) = call(format!("read Secret {namespace}/{original}"), api.get_opt(original)).await? else {
                 return Ok(Err(format!(
-                    "there is no Secret {theirs} in the namespace {namespace}: it is needed to read the backups of {name}"
+                    "there is no Secret {original} in the namespace {namespace}: it is needed to read the backups of {name}"
                 )));
             };
-            found.keys.push(copy(self.database, &own, &keys));
-            *theirs = own;
+            origin.keys.push(copy_secret(self.database, &copy_name, &keys));
+            *original = copy_name;
         }
-        Ok(Ok(found))
+        Ok(Ok(origin))
     }
 
-    /// Why there are fewer pods than there shall be: only events tell. Nothing depends on them.
-    async fn not_made(&self, set: &str) -> Option<String> {
-        let of_it = format!("involvedObject.kind=StatefulSet,involvedObject.name={set},reason=FailedCreate");
-        let events = self.list::<Event>(&ListParams::default().fields(&of_it)).await;
+    /// Why the StatefulSet cannot create a pod. Only Events show that, and they are read on a best-effort basis.
+    async fn create_failure(&self, set: &str) -> Option<String> {
+        let params = format!("involvedObject.kind=StatefulSet,involvedObject.name={set},reason=FailedCreate");
+        let events = self.list::<Event>(&ListParams::default().fields(&params)).await;
         let events = events.inspect_err(|error| tracing::debug!(%error, "cannot list events")).ok()?;
-        refused_pod(&events, Timestamp::now())
+        creation_error(&events, Timestamp::now())
     }
 
-    /// Pods wait for it without a word.
+    /// Pods wait for a missing `firstSchema` ConfigMap without reporting an error.
     async fn missing_schema(&self) -> Result<Option<String>, ApiError> {
         let Some(name) = &self.database.spec.first_schema else { return Ok(None) };
         let found = self.get::<ConfigMap>(name).await?;
@@ -309,12 +308,12 @@ impl<'a> Looker<'a> {
         call(format!("read {} {}/{name}", K::kind(&()), self.namespace), api.get_opt(name)).await
     }
 
-    async fn list<K>(&self, of_it: &ListParams) -> Result<Vec<K>, ApiError>
+    async fn list<K>(&self, params: &ListParams) -> Result<Vec<K>, ApiError>
     where
         K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + DeserializeOwned + std::fmt::Debug,
     {
         let api: Api<K> = Api::namespaced(self.client.clone(), &self.namespace);
-        Ok(call(format!("list {} of {}", K::plural(&()), self.namespace), api.list(of_it)).await?.items)
+        Ok(call(format!("list {} of {}", K::plural(&()), self.namespace), api.list(params)).await?.items)
     }
 }
 
@@ -326,20 +325,20 @@ fn foreign_pods(name: &str, pods: &[Pod]) -> Vec<String> {
     pods.iter().filter(is_foreign).map(|pod| format!("Pod {}", pod.name_any())).collect()
 }
 
-fn text(secret: &Secret, key: &str) -> Option<String> {
+fn secret_value(secret: &Secret, key: &str) -> Option<String> {
     String::from_utf8(secret.data.as_ref()?.get(key)?.0.clone()).ok()
 }
 
-fn told(secret: &Secret) -> Told {
-    let said = |key: &str| text(secret, key).unwrap_or_default();
-    let noted = |name: &str| secret.annotations().get(name).cloned().unwrap_or_default();
-    Told {
-        user: said("user"),
-        password: said("password"),
-        next: text(secret, connection::NEXT).filter(|next| !next.is_empty()),
-        asked: noted(connection::ASKED),
-        old_until: Some(noted(connection::OLD_UNTIL)).filter(|until| !until.is_empty()),
-        began: noted(connection::BEGAN),
-        life: noted(connection::LIFE).parse().unwrap_or_default(),
+fn credentials(secret: &Secret) -> Credentials {
+    let value = |key: &str| secret_value(secret, key).unwrap_or_default();
+    let annotation = |name: &str| secret.annotations().get(name).cloned().unwrap_or_default();
+    Credentials {
+        user: value("user"),
+        password: value("password"),
+        next: secret_value(secret, connection::NEXT_PASSWORD).filter(|next| !next.is_empty()),
+        asked: annotation(connection::ROTATION),
+        old_until: Some(annotation(connection::OLD_UNTIL)).filter(|until| !until.is_empty()),
+        began: annotation(connection::BASED_ON),
+        life: annotation(connection::INCARNATION).parse().unwrap_or_default(),
     }
 }

@@ -1,8 +1,8 @@
 //! Password rotation without downtime for user accounts, each of which has a Secret.
 //!
 //! ```text
-//!   annotation ─► a new password in the Secret, beside the present one ─► the server takes it, and keeps the old one for a while
-//!              ─► the Secret says the new one
+//!   annotation ─► the Secret records the next password ─► the server sets it, and accepts the old one for a while
+//!              ─► the Secret publishes the new password
 //! ```
 //!
 //! A password is recorded before it is sent to the server, so an interrupted rotation resumes. If a Secret's next password equals
@@ -12,18 +12,18 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::connection::{self, ASKED, Account, Told, print, secret};
+use super::connection::{self, Account, Credentials, ROTATION, fingerprint, secret};
 use super::kind::{Database, Engine, NewPasswords};
 use super::observed::ObservedState;
-use super::plan::{Step, server};
+use super::plan::{Step, running_primary};
 use crate::names::ClusterName;
 
-/// Longest time for which old passwords stay good.
-const LONGEST: SignedDuration = SignedDuration::from_hours(24 * 366);
-/// Old passwords end at once.
+/// The longest time for which old passwords stay valid.
+const MAX_GRACE: SignedDuration = SignedDuration::from_hours(24 * 366);
+/// The request value that expires old passwords immediately.
 const NOW: &str = "now";
-/// How long the old one stays good where nobody said it, s.
-const DAY: u64 = 24 * 3600;
+/// How long an old password stays valid by default.
+const DEFAULT_KEEP_S: u64 = 24 * 3600;
 
 /// Why an account that `status.accounts` lists has no Secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,130 +34,158 @@ pub(super) enum MissingSecret {
     Deleted,
 }
 
-/// What is to be done for the accounts.
-pub(super) fn steps(database: &Database, cluster: &ClusterName, seen: &ObservedState) -> Vec<Step> {
-    let ours = Account::ALL.into_iter().filter(|account| !seen.untold.contains(account));
-    ours.filter_map(|account| step(database, cluster, seen, account)).collect()
+pub(super) fn steps(database: &Database, cluster: &ClusterName, observed: &ObservedState) -> Vec<Step> {
+    let managed = Account::ALL.into_iter().filter(|account| !observed.untold.contains(account));
+    managed.filter_map(|account| step(database, cluster, observed, account)).collect()
 }
 
-fn step(database: &Database, cluster: &ClusterName, seen: &ObservedState, account: Account) -> Option<Step> {
-    let asked = wish(database);
-    let publish = |told: &Told| Some(Step::Publish(secret(database, cluster, account, told)));
-    let given = seen.password.as_ref().filter(|_| account == Account::Application);
-    let (told, fresh) = (seen.told.get(&account), seen.fresh[account as usize].clone());
-    let life = seen.view.as_ref().map_or(0, |view| view.life);
-    let began = seen.password.as_deref().map(print).unwrap_or_default();
-    let known = database.status.as_ref().and_then(|status| status.accounts.get(account.user()));
-    if told.is_none()
-        && known.is_some_and(|entry| MissingSecret::from_status(entry) == MissingSecret::Deleted)
+fn step(database: &Database, cluster: &ClusterName, observed: &ObservedState, account: Account) -> Option<Step> {
+    let request = rotation_request(database);
+    let publish = |creds: &Credentials| Some(Step::Publish(secret(database, cluster, account, creds)));
+    let shared = observed.password.as_ref().filter(|_| account == Account::Application);
+    let (creds, generated) = (observed.told.get(&account), observed.fresh[account as usize].clone());
+    let incarnation = observed.view.as_ref().map_or(0, |view| view.life);
+    let based_on = observed.password.as_deref().map(fingerprint).unwrap_or_default();
+    let recorded = database.status.as_ref().and_then(|status| status.accounts.get(account.user()));
+    if creds.is_none()
+        && recorded.is_some_and(|entry| MissingSecret::from_status(entry) == MissingSecret::Deleted)
         && !is_shared(account)
     {
-        // Somebody has deleted it, and nobody else knows which password is good.
-        let (user, next) = (account.user().to_owned(), Some(fresh.clone()));
-        return publish(&Told { user, password: fresh, next, asked: asked.to_owned(), began, life, ..Told::default() });
+        // The Secret was deleted, and it had the only copy of the password.
+        let (user, next) = (account.user().to_owned(), Some(generated.clone()));
+        return publish(&Credentials {
+            user,
+            password: generated,
+            next,
+            asked: request.to_owned(),
+            began: based_on,
+            life: incarnation,
+            ..Credentials::default()
+        });
     }
-    if let Some(password) = given.filter(|password| told.is_none_or(|told| !told.is_of(password))) {
-        let (user, password, began) = (account.user().to_owned(), password.clone(), print(password));
-        // Under which of its two names the application logs in, knows the server.
+    if let Some(password) = shared.filter(|password| creds.is_none_or(|creds| !creds.is_based_on(password))) {
+        let (user, password, based_on) = (account.user().to_owned(), password.clone(), fingerprint(password));
+        // Only the server knows which of the application's two user names is active.
         let next = (database.spec.engine == Engine::Postgres).then(|| password.clone());
-        return publish(&Told { user, password, next, asked: asked.to_owned(), began, life, ..Told::default() });
+        return publish(&Credentials {
+            user,
+            password,
+            next,
+            asked: request.to_owned(),
+            began: based_on,
+            life: incarnation,
+            ..Credentials::default()
+        });
     }
-    if told.is_none() && is_new(database, seen) && account != Account::Application {
-        // The first server makes the account, and applications may wait for the Secret.
+    if creds.is_none() && is_new(database, observed) && account != Account::Application {
+        // The first server creates the account, and applications may be waiting for the Secret.
         let user = account.user().to_owned();
-        return publish(&Told { user, password: fresh, asked: asked.to_owned(), ..Told::default() });
+        return publish(&Credentials { user, password: generated, asked: request.to_owned(), ..Credentials::default() });
     }
-    let pod = seen.view.as_ref().and_then(server).map(str::to_owned);
-    let Some(told) = told else {
-        if account == Account::Application || known.is_some() {
+    let pod = observed.view.as_ref().and_then(running_primary).map(str::to_owned);
+    let Some(creds) = creds else {
+        if account == Account::Application || recorded.is_some() {
             return None;
         }
-        // Whoever knows the passwords of the database that this one began with must not get in here.
-        let keep_s = if database.spec.from.is_some() { 0 } else { DAY };
-        let told = Told { next: Some(fresh), asked: asked.to_owned(), began, life, ..Told::default() };
-        return Some(Step::Renew { pod: pod?, account, told, keep_s });
+        // The passwords of the source database must not work on its clone.
+        let keep_s = if database.spec.from.is_some() { 0 } else { DEFAULT_KEEP_S };
+        let creds = Credentials {
+            next: Some(generated),
+            asked: request.to_owned(),
+            began: based_on,
+            life: incarnation,
+            ..Credentials::default()
+        };
+        return Some(Step::Renew { pod: pod?, account, told: creds, keep_s });
     };
-    // Also while an earlier wish is not fulfilled: this one may say that the old password ends at once.
-    if !asked.is_empty() && told.asked != asked && keep(asked).is_ok() {
-        let next = told.next.clone().filter(|next| *next != told.password);
-        return publish(&Told { next: next.or(Some(fresh)), asked: asked.to_owned(), life, ..told.clone() });
+    // A new request supersedes a pending one, because it may expire the old password immediately.
+    if !request.is_empty() && creds.asked != request && parse_keep(request).is_ok() {
+        let next = creds.next.clone().filter(|next| *next != creds.password);
+        return publish(&Credentials {
+            next: next.or(Some(generated)),
+            asked: request.to_owned(),
+            life: incarnation,
+            ..creds.clone()
+        });
     }
-    if seen.view.is_some() && told.life != life {
-        return publish(&Told { next: told.next.clone().or_else(|| Some(told.password.clone())), life, ..told.clone() });
+    if observed.view.is_some() && creds.life != incarnation {
+        return publish(&Credentials {
+            next: creds.next.clone().or_else(|| Some(creds.password.clone())),
+            life: incarnation,
+            ..creds.clone()
+        });
     }
-    if seen.proxy.published.contains(&account) != super::proxy::host(database).is_some() {
-        return publish(told);
+    if observed.proxy.published.contains(&account) != super::proxy::host(database).is_some() {
+        return publish(creds);
     }
-    let next = told.next.as_ref()?;
-    let keep_s = if *next == told.password { DAY } else { keep(&told.asked).unwrap_or(DAY) };
-    Some(Step::Renew { pod: pod?, account, told: Told { began, ..told.clone() }, keep_s })
+    let next = creds.next.as_ref()?;
+    let keep_s = if *next == creds.password { DEFAULT_KEEP_S } else { parse_keep(&creds.asked).unwrap_or(DEFAULT_KEEP_S) };
+    Some(Step::Renew { pod: pod?, account, told: Credentials { began: based_on, ..creds.clone() }, keep_s })
 }
 
-/// Whether it has no data yet, and will begin with none.
-pub(super) fn is_new(database: &Database, seen: &ObservedState) -> bool {
-    seen.set.is_none() && seen.claims.is_empty() && database.spec.from.is_none()
+/// Whether the database has no data yet and will start empty.
+pub(super) fn is_new(database: &Database, observed: &ObservedState) -> bool {
+    observed.set.is_none() && observed.claims.is_empty() && database.spec.from.is_none()
 }
 
-fn wish(database: &Database) -> &str {
-    database.metadata.annotations.as_ref().and_then(|all| all.get(ASKED)).map_or("", String::as_str)
+fn rotation_request(database: &Database) -> &str {
+    database.metadata.annotations.as_ref().and_then(|all| all.get(ROTATION)).map_or("", String::as_str)
 }
 
-/// How long old passwords stay good, s: `24h`, `now`; what stands behind a `/` only makes it another wish.
-fn keep(asked: &str) -> Result<u64, String> {
-    let text = asked.split('/').next().unwrap_or_default().trim();
+/// Parses how many seconds old passwords stay valid: `24h`, `now`. A suffix after `/` only makes the request distinct.
+fn parse_keep(request: &str) -> Result<u64, String> {
+    let text = request.split('/').next().unwrap_or_default().trim();
     if text == NOW {
         return Ok(0);
     }
-    let time = regent_sys::duration::parse(text).filter(|time| *time <= LONGEST.unsigned_abs());
+    let time = regent_sys::duration::parse(text).filter(|time| *time <= MAX_GRACE.unsigned_abs());
     let seconds = time.map(|time| time.as_secs()).filter(|seconds| *seconds > 0);
     seconds.ok_or_else(|| {
         format!("refused: '{text}' is not a valid duration: specify how long the old passwords stay valid, such as 24h, or now")
     })
 }
 
-/// What has become of the last wish.
-pub(super) fn said(database: &Database, seen: &ObservedState, now: Timestamp) -> Option<NewPasswords> {
-    let asked = wish(database);
-    if asked.is_empty() {
+/// The status of the last rotation request.
+pub(super) fn rotation_status(database: &Database, observed: &ObservedState, now: Timestamp) -> Option<NewPasswords> {
+    let request = rotation_request(database);
+    if request.is_empty() {
         return None;
     }
-    let says = match keep(asked) {
+    let message = match parse_keep(request) {
         Err(refused) => refused,
-        Ok(_) if seen.told.values().any(|told| told.next.is_some() || told.asked != asked) => {
+        Ok(_) if observed.told.values().any(|creds| creds.next.is_some() || creds.asked != request) => {
             "password rotation is in progress".to_owned()
         }
         Ok(_) => {
-            let ends = seen.told.values().filter_map(|told| told.old_until.as_deref()?.parse::<Timestamp>().ok());
-            match ends.max() {
+            let expiries = observed.told.values().filter_map(|creds| creds.old_until.as_deref()?.parse::<Timestamp>().ok());
+            match expiries.max() {
                 Some(end) if end <= now => format!("the Secrets have new passwords; the old ones were valid until {end}"),
                 Some(end) => format!("the Secrets have new passwords; the old ones are valid until {end}"),
                 None => "only the passwords in the Secrets are valid".to_owned(),
             }
         }
     };
-    Some(NewPasswords { asked: asked.to_owned(), says })
+    Some(NewPasswords { asked: request.to_owned(), says: message })
 }
 
-/// Each account, and where its password is.
-pub(super) fn accounts(database: &Database, cluster: &str, seen: &ObservedState) -> BTreeMap<String, String> {
-    let known = database.status.as_ref().map(|status| status.accounts.clone()).unwrap_or_default();
-    let of = |account: Account| {
+/// `status.accounts`: each account and its Secret.
+pub(super) fn accounts(database: &Database, cluster: &str, observed: &ObservedState) -> BTreeMap<String, String> {
+    let recorded = database.status.as_ref().map(|status| status.accounts.clone()).unwrap_or_default();
+    let entry_of = |account: Account| {
         let user = account.user().to_owned();
-        let words = match seen.told.contains_key(&account) {
+        let text = match observed.told.contains_key(&account) {
             true => Some(format!("Secret {}", account.secret(cluster))),
-            false => known.get(&user).map(|entry| MissingSecret::from_status(entry).message().to_owned()),
+            false => recorded.get(&user).map(|entry| MissingSecret::from_status(entry).message().to_owned()),
         };
-        words.map(|words| (user, words))
+        text.map(|text| (user, text))
     };
-    Account::ALL.into_iter().filter_map(of).collect()
+    Account::ALL.into_iter().filter_map(entry_of).collect()
 }
 
-/// Whether the cluster's own Secret has its password, too: the agents of MySQL's family log in with it, and it outlives the `Database`.
+/// Whether the cluster's Secret also has the password. MySQL and MariaDB agents log in with it, and it outlives the `Database`.
 pub(super) fn is_shared(account: Account) -> bool {
     account == Account::Application
 }
-
-// === impl MissingSecret ===
 
 impl MissingSecret {
     fn from_status(entry: &str) -> Self {
@@ -174,21 +202,27 @@ impl MissingSecret {
     }
 }
 
-// === impl Told ===
-
-impl Told {
-    /// Whether it was made of this password of the cluster's own Secret, which is another one once that was made anew.
-    fn is_of(&self, password: &str) -> bool {
-        if self.began.is_empty() { self.password == password } else { self.began == print(password) }
+impl Credentials {
+    /// Whether these credentials are based on `password` of the cluster's Secret. It changes when that Secret is regenerated.
+    fn is_based_on(&self, password: &str) -> bool {
+        if self.began.is_empty() { self.password == password } else { self.began == fingerprint(password) }
     }
 
-    /// As it is once the server has taken the next password. `application`: the cluster's own Secret has it, too.
+    /// The credentials after the server has set the next password. `is_shared`: the cluster's Secret also has it.
     #[must_use]
-    pub(super) fn changed(&self, user: &str, old_until: Option<i64>, is_shared: bool) -> Self {
+    pub(super) fn rotated(&self, user: &str, old_until: Option<i64>, is_shared: bool) -> Self {
         let password = self.next.clone().unwrap_or_default();
         let old_until = old_until.and_then(|until| Timestamp::from_second(until).ok()).map(|until| until.to_string());
-        let began = if is_shared { connection::print(&password) } else { self.began.clone() };
-        Self { user: user.to_owned(), password, next: None, asked: self.asked.clone(), old_until, began, life: self.life }
+        let based_on = if is_shared { connection::fingerprint(&password) } else { self.began.clone() };
+        Self {
+            user: user.to_owned(),
+            password,
+            next: None,
+            asked: self.asked.clone(),
+            old_until,
+            began: based_on,
+            life: self.life,
+        }
     }
 }
 
@@ -199,17 +233,17 @@ mod tests {
     use super::super::kind::DatabaseStatus;
     use super::*;
     use crate::cluster::members::{Member, View};
-    use crate::database::observed::Set;
+    use crate::database::observed::ObservedSet;
 
     const NOON: &str = "2026-01-01T12:00:00Z";
 
-    fn database(wish: &str) -> Database {
+    fn database(request: &str) -> Database {
         let mut database = Database::new("shop", serde_json::from_value(json!({ "engine": "postgres" })).unwrap());
-        database.metadata.annotations = Some([(ASKED.to_owned(), wish.to_owned())].into());
+        database.metadata.annotations = Some([(ROTATION.to_owned(), request.to_owned())].into());
         database
     }
 
-    fn seen() -> ObservedState {
+    fn observed() -> ObservedState {
         let member = Member { id: 0, name: "shop-0".to_owned(), state: "running".to_owned(), ..Member::default() };
         let view = View {
             leader: Some(0),
@@ -220,83 +254,89 @@ mod tests {
             serving: None,
             members: vec![member],
         };
-        let told = |user: &str| Told { user: user.to_owned(), password: "old".to_owned(), ..Told::default() };
-        let told = Account::ALL.map(|account| (account, told(account.user())));
+        let creds = |user: &str| Credentials { user: user.to_owned(), password: "old".to_owned(), ..Credentials::default() };
+        let creds = Account::ALL.map(|account| (account, creds(account.user())));
         ObservedState {
-            set: Some(Set::default()),
+            set: Some(ObservedSet::default()),
             view: Some(view),
             password: Some("old".to_owned()),
-            told: told.into(),
+            told: creds.into(),
             ..ObservedState::default()
         }
     }
 
-    fn steps_of(database: &Database, seen: &ObservedState) -> Vec<Step> {
-        steps(database, &ClusterName::parse("shop").unwrap(), seen)
+    fn steps_of(database: &Database, observed: &ObservedState) -> Vec<Step> {
+        steps(database, &ClusterName::parse("shop").unwrap(), observed)
     }
 
     #[test]
-    fn a_new_password_is_written_down_before_the_server_hears_of_it() {
-        let (calm, database, mut seen) = (database(""), database("24h/2"), seen());
-        assert_eq!(steps_of(&calm, &seen), vec![]);
-        let steps = steps_of(&database, &seen);
+    fn new_password_is_recorded_before_it_is_sent_to_the_server() {
+        let (idle, database, mut observed) = (database(""), database("24h/2"), observed());
+        assert_eq!(steps_of(&idle, &observed), vec![]);
+        let steps = steps_of(&database, &observed);
         assert!(matches!(&steps[..], [Step::Publish(_), Step::Publish(_), Step::Publish(_)]), "{steps:?}");
-        let app = seen.told.get_mut(&Account::Application).unwrap();
+        let app = observed.told.get_mut(&Account::Application).unwrap();
         (app.next, app.asked) = (Some("new".to_owned()), "24h/2".to_owned());
-        let steps = steps_of(&database, &seen);
-        let Step::Renew { pod, keep_s, told, .. } = &steps[0] else { panic!("{steps:?}") };
+        let steps = steps_of(&database, &observed);
+        let Step::Renew { pod, keep_s, told: creds, .. } = &steps[0] else { panic!("{steps:?}") };
         assert_eq!((pod.as_str(), *keep_s), ("shop-0", 24 * 3600));
-        let changed = told.changed("app_2", Some(1_767_355_200), false);
-        assert_eq!((changed.user.as_str(), changed.password.as_str(), &changed.next), ("app_2", "new", &None));
-        seen.told = [(Account::Application, changed)].into();
-        let later = steps_of(&database, &seen);
+        let rotated = creds.rotated("app_2", Some(1_767_355_200), false);
+        assert_eq!((rotated.user.as_str(), rotated.password.as_str(), &rotated.next), ("app_2", "new", &None));
+        observed.told = [(Account::Application, rotated)].into();
+        let later = steps_of(&database, &observed);
         assert!(
             later.iter().all(|step| matches!(step, Step::Renew { account, .. } if *account != Account::Application)),
             "{later:?}"
         );
-        let said = said(&database, &seen, NOON.parse().unwrap()).unwrap().says;
-        assert!(said.ends_with("valid until 2026-01-02T12:00:00Z"), "{said}");
+        let message = rotation_status(&database, &observed, NOON.parse().unwrap()).unwrap().says;
+        assert!(message.ends_with("valid until 2026-01-02T12:00:00Z"), "{message}");
     }
 
     #[test]
-    fn a_secret_that_was_made_anew_counts_and_an_account_that_is_not_there_is_asked_for_once() {
-        let mut seen = seen();
-        seen.password = Some("made anew".to_owned());
-        seen.told.remove(&Account::Owner);
+    fn regenerated_secret_is_published_and_missing_account_is_tried_once() {
+        let mut observed = observed();
+        observed.password = Some("made anew".to_owned());
+        observed.told.remove(&Account::Owner);
         let mut database = database("");
-        let steps = steps_of(&database, &seen);
-        assert!(matches!(&steps[..], [Step::Publish(_), Step::Renew { account: Account::Owner, keep_s: DAY, .. }]), "{steps:?}");
+        let steps = steps_of(&database, &observed);
+        assert!(
+            matches!(&steps[..], [Step::Publish(_), Step::Renew { account: Account::Owner, keep_s: DEFAULT_KEEP_S, .. }]),
+            "{steps:?}"
+        );
         let accounts = [("app_owner".to_owned(), "Secret shop-owner".to_owned())].into();
         database.status = Some(DatabaseStatus { accounts, ..DatabaseStatus::default() });
-        let steps = steps_of(&database, &seen);
+        let steps = steps_of(&database, &observed);
         assert!(matches!(&steps[..], [Step::Publish(_), Step::Publish(_)]), "its Secret has gone: {steps:?}");
         let accounts = [("app_owner".to_owned(), "there is no such account in the data".to_owned())].into();
         database.status = Some(DatabaseStatus { accounts, ..DatabaseStatus::default() });
-        assert!(matches!(&steps_of(&database, &seen)[..], [Step::Publish(_)]));
-        assert_eq!(super::accounts(&database, "shop", &seen)["app_read"], "Secret shop-read");
+        assert!(matches!(&steps_of(&database, &observed)[..], [Step::Publish(_)]));
+        assert_eq!(super::accounts(&database, "shop", &observed)["app_read"], "Secret shop-read");
     }
 
     #[test]
-    fn a_server_that_was_restored_hears_what_the_secrets_say_and_a_later_wish_overtakes() {
-        let mut seen = seen();
-        seen.view.as_mut().unwrap().life = 1;
-        assert!(matches!(&steps_of(&database(""), &seen)[..], [Step::Publish(_), Step::Publish(_), Step::Publish(_)]));
-        for told in seen.told.values_mut() {
-            (told.life, told.next) = (1, Some("old".to_owned()));
+    fn passwords_are_reapplied_after_a_restore_and_a_newer_request_wins() {
+        let mut observed = observed();
+        observed.view.as_mut().unwrap().life = 1;
+        assert!(matches!(&steps_of(&database(""), &observed)[..], [Step::Publish(_), Step::Publish(_), Step::Publish(_)]));
+        for creds in observed.told.values_mut() {
+            (creds.life, creds.next) = (1, Some("old".to_owned()));
         }
-        let steps = steps_of(&database(""), &seen);
-        assert!(matches!(&steps[..], [Step::Renew { keep_s: DAY, .. }, Step::Renew { .. }, Step::Renew { .. }]), "{steps:?}");
-        for told in seen.told.values_mut() {
-            (told.asked, told.next) = ("720h".to_owned(), Some("new".to_owned()));
+        let steps = steps_of(&database(""), &observed);
+        assert!(
+            matches!(&steps[..], [Step::Renew { keep_s: DEFAULT_KEEP_S, .. }, Step::Renew { .. }, Step::Renew { .. }]),
+            "{steps:?}"
+        );
+        for creds in observed.told.values_mut() {
+            (creds.asked, creds.next) = ("720h".to_owned(), Some("new".to_owned()));
         }
-        assert!(matches!(&steps_of(&database("now"), &seen)[..], [Step::Publish(_), Step::Publish(_), Step::Publish(_)]));
+        assert!(matches!(&steps_of(&database("now"), &observed)[..], [Step::Publish(_), Step::Publish(_), Step::Publish(_)]));
     }
 
     #[test]
-    fn how_long_old_passwords_stay_good_is_said_as_a_time() {
-        assert_eq!((keep("24h"), keep("now/3"), keep("1h 30m/x")), (Ok(86_400), Ok(0), Ok(5400)));
-        for wrong in ["", "24", "-1h", "9999999h", "soon"] {
-            assert!(keep(wrong).is_err(), "{wrong}");
+    fn old_password_validity_is_parsed_as_a_duration() {
+        assert_eq!((parse_keep("24h"), parse_keep("now/3"), parse_keep("1h 30m/x")), (Ok(86_400), Ok(0), Ok(5400)));
+        for invalid in ["", "24", "-1h", "9999999h", "soon"] {
+            assert!(parse_keep(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -13,7 +13,7 @@ use super::kind::Database;
 use super::observed::ObservedState;
 use super::plan::{self, Finding, Step};
 use super::rollout;
-use super::template::MADE_OF;
+use super::template::SPEC_HASH;
 use crate::cluster::objects::{Kind, Object};
 
 /// Label with the Database's name. The cluster's label would add the proxies to the members' Services and disruption budget.
@@ -24,7 +24,6 @@ pub(super) const KINDS: [Kind; 4] = [Kind::NetworkPolicy, Kind::Service, Kind::P
 /// The observed state of a database's proxy.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ObservedProxy {
-    /// Its objects.
     pub objects: BTreeMap<Kind, Value>,
     /// A foreign object that has the proxy's name.
     pub foreign: Option<Kind>,
@@ -45,23 +44,23 @@ pub(super) fn host(database: &Database) -> Option<&str> {
 }
 
 /// The steps to take, and whether the proxy is settled.
-pub(super) fn plan(database: &Database, seen: &ObservedState, now: &str) -> (Vec<Step>, Finding) {
-    let (name, found) = (name(database), &seen.proxy.objects);
+pub(super) fn plan(database: &Database, observed: &ObservedState, now: &str) -> (Vec<Step>, Finding) {
+    let (name, existing) = (name(database), &observed.proxy.objects);
     let Some(spec) = &database.spec.proxy else {
-        let left = KINDS.into_iter().rev().filter(|kind| found.contains_key(kind));
-        return (left.map(|kind| Step::Delete(kind, name.clone())).collect(), Ok(()));
+        let leftover = KINDS.into_iter().rev().filter(|kind| existing.contains_key(kind));
+        return (leftover.map(|kind| Step::Delete(kind, name.clone())).collect(), Ok(()));
     };
-    if let Some(kind) = seen.proxy.foreign {
+    if let Some(kind) = observed.proxy.foreign {
         let message = format!("{} {name} was not created for this Database: remove it, or remove `proxy`", kind.as_str());
         return (Vec::new(), Err(("ProxyNameTaken", message)));
     }
-    let digest = |body: &Value| body["metadata"]["annotations"][MADE_OF].clone();
-    let differs = |object: &Object| found.get(&object.kind).map(digest) != Some(digest(&object.body));
+    let digest = |body: &Value| body["metadata"]["annotations"][SPEC_HASH].clone();
+    let differs = |object: &Object| existing.get(&object.kind).map(digest) != Some(digest(&object.body));
     let fixed = [objects::network_policy(database), objects::service(database), objects::budget(database)];
-    let wanted = fixed.into_iter().chain(deployment(database, spec, seen, now));
-    let steps: Vec<Step> = wanted.filter(differs).map(Step::Apply).collect();
-    let is_published = seen.told.keys().all(|account| seen.proxy.published.contains(account));
-    if steps.is_empty() && is_published && found.get(&Kind::Deployment).map_or(!database.spec.running, is_rolled_out) {
+    let desired = fixed.into_iter().chain(deployment(database, spec, observed, now));
+    let steps: Vec<Step> = desired.filter(differs).map(Step::Apply).collect();
+    let is_published = observed.told.keys().all(|account| observed.proxy.published.contains(account));
+    if steps.is_empty() && is_published && existing.get(&Kind::Deployment).map_or(!database.spec.running, is_rolled_out) {
         return (steps, Ok(()));
     }
     let message = format!("not every proxy is updated and ready: see kubectl describe deployment,pod -l {LABEL}=");
@@ -69,15 +68,15 @@ pub(super) fn plan(database: &Database, seen: &ObservedState, now: &str) -> (Vec
 }
 
 /// `None` until the Service has an address family and the members have nodes for the proxies to avoid.
-fn deployment(database: &Database, spec: &ProxySpec, seen: &ObservedState, now: &str) -> Option<Object> {
-    let is_ipv6 = seen.proxy.objects.get(&Kind::Service)?["spec"]["ipFamilies"][0] == "IPv6";
-    let existing = seen.proxy.objects.get(&Kind::Deployment);
-    if existing.is_none() && !seen.has_primary {
+fn deployment(database: &Database, spec: &ProxySpec, observed: &ObservedState, now: &str) -> Option<Object> {
+    let is_ipv6 = observed.proxy.objects.get(&Kind::Service)?["spec"]["ipFamilies"][0] == "IPv6";
+    let existing = observed.proxy.objects.get(&Kind::Deployment);
+    if existing.is_none() && !observed.has_primary {
         return None;
     }
     // An upgrade of Regent changes the image, which ends sessions.
-    let held = existing.filter(|existing| is_rolled_out(existing) && rollout::waits(database, now).is_some());
-    let image = held.and_then(|held| held["spec"]["template"]["spec"]["containers"][0]["image"].as_str());
+    let pinned = existing.filter(|existing| is_rolled_out(existing) && rollout::window_wait(database, now).is_some());
+    let image = pinned.and_then(|pinned| pinned["spec"]["template"]["spec"]["containers"][0]["image"].as_str());
     Some(objects::deployment(database, spec, image.or(spec.image.as_deref())?, is_ipv6))
 }
 
@@ -91,11 +90,11 @@ fn is_rolled_out(deployment: &Value) -> bool {
         && ["replicas", "updatedReplicas", "readyReplicas"].into_iter().all(is_complete)
 }
 
-pub(super) fn status(database: &Database, seen: &ObservedProxy) -> Option<ProxyStatus> {
-    (database.spec.proxy.is_some() && seen.objects.contains_key(&Kind::Service)).then(|| ProxyStatus {
+pub(super) fn status(database: &Database, observed: &ObservedProxy) -> Option<ProxyStatus> {
+    (database.spec.proxy.is_some() && observed.objects.contains_key(&Kind::Service)).then(|| ProxyStatus {
         host: format!("{}.{}.svc", name(database), database.metadata.namespace.as_deref().unwrap_or_default()),
         port: database.spec.engine.port().into(),
-        ready: seen.objects.get(&Kind::Deployment).map_or(0, |deployment| count(deployment, "readyReplicas")),
+        ready: observed.objects.get(&Kind::Deployment).map_or(0, |deployment| count(deployment, "readyReplicas")),
     })
 }
 

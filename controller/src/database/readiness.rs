@@ -1,6 +1,6 @@
-//! The conditions Ready, Reconciling and Stalled, by which kstatus (Flux, Helm) and Argo CD judge an object.
+//! The conditions Ready, Reconciling and Stalled, from which kstatus (Flux, Helm) and Argo CD derive an object's health.
 //!
-//! kstatus takes an object without a status for healthy. So both kinds have a default status, which stands for none.
+//! kstatus treats an object without a status as healthy. So both kinds have a default status, which means "no status yet".
 
 use serde_json::{Value, json};
 
@@ -24,28 +24,28 @@ enum Health {
 
 /// The default statuses of a Database and of a Backup.
 pub(super) fn defaults() -> [Value; 2] {
-    let pending = of_backup(&BackupState::default(), "1970-01-01T00:00:00Z");
+    let pending = backup_conditions(&BackupState::default(), "1970-01-01T00:00:00Z");
     [json!({ "observedGeneration": UNOBSERVED }), json!({ "says": PENDING, "conditions": pending })]
 }
 
 /// Derives the three conditions from the rest of `status`. `stored` supplies the transition times.
 pub(super) fn summarize(status: &mut DatabaseStatus, stored: Option<&DatabaseStatus>, now: &str) {
     status.conditions.retain(|condition| !TYPES.contains(&condition.type_.as_str()));
-    let summary = conditions(judge(status), stored.map_or(&[], |stored| &stored.conditions), now);
+    let summary = conditions(evaluate(status), stored.map_or(&[], |stored| &stored.conditions), now);
     status.conditions.extend(summary);
 }
 
-fn judge(status: &DatabaseStatus) -> (Health, &str, &str) {
+fn evaluate(status: &DatabaseStatus) -> (Health, &str, &str) {
     let failing = status.conditions.iter().filter(|condition| condition.status != "True");
     let mut verdicts: Vec<_> =
-        failing.filter_map(|one| Some((effect(one)?, one.reason.as_str(), one.message.as_str()))).collect();
+        failing.filter_map(|each| Some((effect(each)?, each.reason.as_str(), each.message.as_str()))).collect();
     let restore = status.restore.as_ref().filter(|restore| !restore.over);
     verdicts.extend(restore.map(|restore| (Health::Reconciling, "Restoring", restore.says.as_str())));
     let first = |health| verdicts.iter().find(|verdict| verdict.0 == health).copied();
     [Health::Stalled, Health::Reconciling, Health::Ready].into_iter().find_map(first).unwrap_or((Health::Ready, "AsWanted", ""))
 }
 
-/// What a false condition means for the whole. A failing backup is a matter for alerts: applications can still be deployed.
+/// How a false condition affects overall health. A failing backup is left to alerts: applications can still be deployed.
 fn effect(condition: &Condition) -> Option<Health> {
     match (condition.type_.as_str(), condition.reason.as_str()) {
         ("Settled", reason) if REFUSALS.contains(&reason) || reason == "QuotaExceeded" => Some(Health::Stalled),
@@ -56,8 +56,7 @@ fn effect(condition: &Condition) -> Option<Health> {
     }
 }
 
-/// The conditions of a Backup in this state.
-pub(super) fn of_backup(state: &BackupState, now: &str) -> Vec<Condition> {
+pub(super) fn backup_conditions(state: &BackupState, now: &str) -> Vec<Condition> {
     let verdict = match state.state.as_str() {
         "" => (Health::Reconciling, "Pending", PENDING),
         done @ ("Ready" | "Verified") => (Health::Ready, done, state.says.as_str()),
@@ -69,11 +68,12 @@ pub(super) fn of_backup(state: &BackupState, now: &str) -> Vec<Condition> {
 
 /// Rewrites a status that an earlier release left without its conditions.
 pub(super) fn refresh(backup: &Backup) -> Option<Step> {
-    let state = backup.status.clone().filter(|state| !state.state.is_empty() && of_backup(state, "") != state.conditions)?;
+    let state =
+        backup.status.clone().filter(|state| !state.state.is_empty() && backup_conditions(state, "") != state.conditions)?;
     Some(Step::Note { backup: backup.metadata.name.clone()?, state })
 }
 
-/// Decisions see neither the conditions, which are derived when a status is written, nor the default status.
+/// Removes the conditions, which are derived when a status is written, and the default status. Planning must see neither.
 pub(super) fn strip(backup: &mut Backup) {
     if let Some(status) = &mut backup.status {
         status.conditions.clear();
@@ -85,15 +85,15 @@ pub(super) fn strip(backup: &mut Backup) {
 }
 
 /// Reconciling and Stalled are present only while they are true.
-fn conditions((health, reason, message): (Health, &str, &str), known: &[Condition], now: &str) -> Vec<Condition> {
-    let make = |type_, holds: bool| {
-        let finding = if holds { Ok(()) } else { Err(("", String::new())) };
-        Condition { reason: reason.to_owned(), message: message.to_owned(), ..condition(type_, finding, known, now) }
+fn conditions((health, reason, message): (Health, &str, &str), stored: &[Condition], now: &str) -> Vec<Condition> {
+    let build = |type_, is_true: bool| {
+        let finding = if is_true { Ok(()) } else { Err(("", String::new())) };
+        Condition { reason: reason.to_owned(), message: message.to_owned(), ..condition(type_, finding, stored, now) }
     };
     match health {
-        Health::Ready => vec![make("Ready", true)],
-        Health::Reconciling => vec![make("Ready", false), make("Reconciling", true)],
-        Health::Stalled => vec![make("Ready", false), make("Stalled", true)],
+        Health::Ready => vec![build("Ready", true)],
+        Health::Reconciling => vec![build("Ready", false), build("Reconciling", true)],
+        Health::Stalled => vec![build("Ready", false), build("Stalled", true)],
     }
 }
 
@@ -116,8 +116,8 @@ mod tests {
             let stored = status.clone();
             summarize(&mut status, Some(&stored), "now");
             assert_eq!(status, stored, "a status that changes by itself would be written in a loop");
-            let holds = status.conditions.iter().find(|condition| condition.status == "True").unwrap();
-            assert_eq!(format!("{} {}", holds.type_, holds.reason), expected);
+            let active = status.conditions.iter().find(|condition| condition.status == "True").unwrap();
+            assert_eq!(format!("{} {}", active.type_, active.reason), expected);
         }
     }
 }

@@ -7,243 +7,255 @@ pub mod origin;
 
 use std::collections::BTreeMap;
 
-use regent_core::backup::{RestoreStatus, RestoreWish};
+use regent_core::backup::{RestoreAction, RestoreStatus};
 
-use super::backup::catalog::maker;
+use super::backup::catalog::backup_pod;
 use super::kind::{BroughtBack, Database, Engine};
 use super::observed::ObservedState;
 use super::plan::Step;
 use super::rollout;
+pub use crate::compat::database_restore::*;
 
-/// Annotation: the instant to which the database goes back (2026-11-21T10:00:00Z), `latest`, or `before` and a transaction; then `undo` or
-/// `done`. Behind a `/` anything that makes it another wish than the last one.
+/// Annotation: a point in time (2026-11-21T10:00:00Z), `latest`, or `before` and a transaction; afterwards `undo` or `done`. A
+/// suffix after `/` makes the request distinct from earlier ones.
 pub const RESTORE: &str = "regent.dev/restore";
-const AGAIN: &str = "refused: this value was requested before, and each value runs only once: append /2 to repeat it";
-const UNHEARD: &str =
+const DUPLICATE: &str = "refused: this value was requested before, and each value runs only once: append /2 to repeat it";
+const NOT_RECEIVED: &str =
     "is not restoring, and may not have received this request: append /2 to repeat it, or set none to discard it";
-const REPLACED: &str = "has since received another restore request, so the outcome of this one is unknown";
-/// So many wishes are remembered.
-const EARLIER: usize = 50;
+const SUPERSEDED: &str = "has since received another restore request, so the outcome of this one is unknown";
+/// How many earlier requests are remembered.
+const HISTORY_LEN: usize = 50;
 
-/// What a member says of restores.
+/// What a member reports about restores.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Told {
-    /// Of the last one that it was asked for.
+pub struct RestoreReport {
+    /// The status of its last restore.
     pub status: Option<RestoreStatus>,
-    /// Whether it keeps the data of the time before one.
+    /// Whether it retains pre-restore data.
     pub kept: bool,
 }
 
-/// Whether members are to be asked: a wish is new, or is being fulfilled.
-pub(super) fn is_open(database: &Database) -> bool {
-    let known = known(database);
-    known.is_some_and(|known| !known.over) || asked(database).is_some_and(|asked| known.is_none_or(|known| known.asked != asked))
+/// Whether a request is new or in progress, so that the members must be polled.
+pub(super) fn is_pending(database: &Database) -> bool {
+    let stored = stored(database);
+    stored.is_some_and(|stored| !stored.over)
+        || request(database).is_some_and(|request| stored.is_none_or(|stored| stored.asked != request))
 }
 
-/// What is asked of which members, and what is written down of it before.
-pub(super) fn step(database: &Database, seen: &ObservedState) -> (Vec<Step>, Option<BroughtBack>) {
-    let (steps, noted) = answer(database, seen);
-    let before = known(database).cloned().unwrap_or_default();
-    let (field, beside) = match new_field(database) {
-        Some(field) => (field.to_owned(), annotated(database).unwrap_or_default().to_owned()),
-        None if annotated(database) == Some(&before.beside) => (before.field, before.beside),
+/// The requests to send to members, and the status to record before they are sent.
+pub(super) fn step(database: &Database, observed: &ObservedState) -> (Vec<Step>, Option<BroughtBack>) {
+    let (steps, record) = plan_request(database, observed);
+    let before = stored(database).cloned().unwrap_or_default();
+    let (field, annotation) = match new_field(database) {
+        Some(field) => (field.to_owned(), annotation_of(database).unwrap_or_default().to_owned()),
+        None if annotation_of(database) == Some(&before.beside) => (before.field, before.beside),
         None => (before.field, String::new()),
     };
-    (steps, noted.map(|noted| BroughtBack { field, beside, ..noted }))
+    (steps, record.map(|record| BroughtBack { field, beside: annotation, ..record }))
 }
 
-fn answer(database: &Database, seen: &ObservedState) -> (Vec<Step>, Option<BroughtBack>) {
-    let known = known(database).cloned();
-    let new = asked(database).filter(|asked| known.as_ref().is_none_or(|known| known.asked != *asked));
-    let Some(asked) = new else { return (Vec::new(), known.map(|known| follow(known, &seen.restores))) };
-    let earlier = known.as_ref().map(earlier).unwrap_or_default();
-    let noted = |by: &str, says: &str, over: bool| {
-        let number = seen.restores.get(by).and_then(Told::goes_on).map(|status| status.id.clone()).unwrap_or_default();
-        let (asked, by, says) = (asked.to_owned(), by.to_owned(), says.to_owned());
-        Some(BroughtBack { asked, by, number, says, over, earlier: earlier.clone(), ..BroughtBack::default() })
+fn plan_request(database: &Database, observed: &ObservedState) -> (Vec<Step>, Option<BroughtBack>) {
+    let stored = stored(database).cloned();
+    let new = request(database).filter(|request| stored.as_ref().is_none_or(|stored| stored.asked != *request));
+    let Some(request) = new else { return (Vec::new(), stored.map(|stored| track(stored, &observed.restores))) };
+    let earlier = stored.as_ref().map(history).unwrap_or_default();
+    let record = |runner: &str, message: &str, finished: bool| {
+        let id =
+            observed.restores.get(runner).and_then(RestoreReport::running).map(|status| status.id.clone()).unwrap_or_default();
+        let (request, runner, message) = (request.to_owned(), runner.to_owned(), message.to_owned());
+        Some(BroughtBack {
+            asked: request,
+            by: runner,
+            number: id,
+            says: message,
+            over: finished,
+            earlier: earlier.clone(),
+            ..BroughtBack::default()
+        })
     };
-    // The restore before this wish is followed on.
-    let still = |known: &BroughtBack, says: &str| {
-        noted(&known.by, says, false).map(|noted| BroughtBack { number: known.number.clone(), ..noted })
+    // Keeps tracking the previous restore.
+    let keep_tracking = |stored: &BroughtBack, message: &str| {
+        record(&stored.by, message, false).map(|record| BroughtBack { number: stored.number.clone(), ..record })
     };
-    let ended = |says: &str| (Vec::new(), noted("", says, true));
+    let ended = |message: &str| (Vec::new(), record("", message, true));
     if database.status.is_none() {
         return ended("ignored: it was already set when the database was created");
     }
-    if earlier.iter().any(|one| one == asked) {
-        return match &known {
-            Some(known) if !known.over => (Vec::new(), still(known, AGAIN)),
-            _ => ended(AGAIN),
+    if earlier.iter().any(|each| each == request) {
+        return match &stored {
+            Some(stored) if !stored.over => (Vec::new(), keep_tracking(stored, DUPLICATE)),
+            _ => ended(DUPLICATE),
         };
     }
-    let to = wish(asked);
-    let at_it = seen.restores.iter().find(|(_, told)| told.goes_on().is_some()).map(|(pod, _)| pod);
-    let begun = known.as_ref().filter(|known| !known.over);
-    match (to == Some(RestoreWish::Undo), at_it, begun) {
-        // That one is followed on.
+    let target = parse_target(request);
+    let restoring = observed.restores.iter().find(|(_, report)| report.running().is_some()).map(|(pod, _)| pod);
+    let started = stored.as_ref().filter(|stored| !stored.over);
+    match (target == Some(RestoreAction::Undo), restoring, started) {
+        // Keeps tracking the running restore.
         (false, Some(pod), _) => {
-            let says = format!("refused: a restore is in progress; {} cancels it", next(database, "undo"));
-            return (Vec::new(), noted(pod, &says, false));
+            let message = format!("refused: a restore is in progress; {} cancels it", next_annotation(database, "undo"));
+            return (Vec::new(), record(pod, &message, false));
         }
-        // Without it, undo would mean the restore before, and two members might restore at a time.
-        (undo, None, Some(begun)) if undo || (to.is_some() && !seen.restores.contains_key(&begun.by)) => {
-            let says = "refused: the restoring member does not report its status: retry when it does, or set none to stop \
+        // Without that member's status, `undo` would apply to the previous restore, and two members might restore at once.
+        (undo, None, Some(started)) if undo || (target.is_some() && !observed.restores.contains_key(&started.by)) => {
+            let message = "refused: the restoring member does not report its status: retry when it does, or set none to stop \
                 tracking that restore";
-            return (Vec::new(), still(begun, says));
+            return (Vec::new(), keep_tracking(started, message));
         }
         _ => {}
     }
-    let Some(to) = to else {
+    let Some(target) = target else {
         return ended(
             "refused: specify a point in time (2026-11-21T10:00:00Z), latest, or before and a transaction; afterwards undo or \
              done",
         );
     };
-    // Pods of PostgreSQL have the programs for both.
-    let parts = database.spec.engine != Engine::Postgres && rollout::is_between(database, seen);
-    if parts && to != RestoreWish::Done && at_it.is_none() {
+    // PostgreSQL pods have the binaries of both versions.
+    let is_mixed = database.spec.engine != Engine::Postgres && rollout::is_mid_upgrade(database, observed);
+    if is_mixed && target != RestoreAction::Done && restoring.is_none() {
         return ended(
             "refused: one member is testing another major version, and the others could not read its data: finish the upgrade, \
              or roll it back",
         );
     }
-    let by = members(seen, &to);
-    let Some(first) = by.first() else {
-        return ended(match to {
-            RestoreWish::Undo | RestoreWish::Done => "refused: no pre-restore data is retained, and no restore is in progress",
+    let runner = select_pods(observed, &target);
+    let Some(first) = runner.first() else {
+        return ended(match target {
+            RestoreAction::Undo | RestoreAction::Done => {
+                "refused: no pre-restore data is retained, and no restore is in progress"
+            }
             _ => "refused: no member that could restore is reachable",
         });
     };
-    let over = to == RestoreWish::Done;
-    let noted = noted(first, if over { "deleting the pre-restore data was requested" } else { "starting" }, over);
-    (by.into_iter().map(|pod| Step::BringBack { pod, to: to.clone() }).collect(), noted)
+    let finished = target == RestoreAction::Done;
+    let record = record(first, if finished { "deleting the pre-restore data was requested" } else { "starting" }, finished);
+    (runner.into_iter().map(|pod| Step::BringBack { pod, to: target.clone() }).collect(), record)
 }
 
-/// What was asked for before the next wish, the newest at the end.
-fn earlier(known: &BroughtBack) -> Vec<String> {
-    let mut earlier = known.earlier.clone();
-    // `done` above all: out of an old manifest it would remove what a later restore has kept.
-    if wish(&known.asked).is_some() && !earlier.contains(&known.asked) {
-        earlier.push(known.asked.clone());
+/// All requests so far, oldest first.
+fn history(stored: &BroughtBack) -> Vec<String> {
+    let mut earlier = stored.earlier.clone();
+    // This matters most for `done`: reapplied from an old manifest, it would delete a later restore's pre-restore data.
+    if parse_target(&stored.asked).is_some() && !earlier.contains(&stored.asked) {
+        earlier.push(stored.asked.clone());
     }
-    earlier.split_off(earlier.len().saturating_sub(EARLIER))
+    earlier.split_off(earlier.len().saturating_sub(HISTORY_LEN))
 }
 
-/// The annotation with `word` (`done`, `undo`) in a form that has not counted yet.
-pub(super) fn next(database: &Database, word: &str) -> String {
-    unused(known(database), word)
+/// The annotation for `action` (`done`, `undo`), with a suffix if that value was used before.
+pub(super) fn next_annotation(database: &Database, action: &str) -> String {
+    unused_annotation(stored(database), action)
 }
 
-fn unused(known: Option<&BroughtBack>, word: &str) -> String {
-    let said = known.map(earlier).unwrap_or_default();
-    let forms = std::iter::once(word.to_owned()).chain((2..=EARLIER + 1).map(|number| format!("{word}/{number}")));
-    format!("{RESTORE}={}", forms.into_iter().find(|form| !said.contains(form)).unwrap_or_default())
+fn unused_annotation(stored: Option<&BroughtBack>, action: &str) -> String {
+    let used = stored.map(history).unwrap_or_default();
+    let forms = std::iter::once(action.to_owned()).chain((2..=HISTORY_LEN + 1).map(|number| format!("{action}/{number}")));
+    format!("{RESTORE}={}", forms.into_iter().find(|form| !used.contains(form)).unwrap_or_default())
 }
 
-/// Of the two ways the one that has changed; the field, where both have.
-fn asked(database: &Database) -> Option<&str> {
-    let is_wish = |said: &&str| known(database).is_none_or(|known| known.beside != *said);
-    new_field(database).or_else(|| annotated(database).filter(is_wish))
+/// The current request, from `spec.restoreTo` or the annotation, whichever changed. The field wins if both did.
+fn request(database: &Database) -> Option<&str> {
+    let is_request = |value: &&str| stored(database).is_none_or(|stored| stored.beside != *value);
+    new_field(database).or_else(|| annotation_of(database).filter(is_request))
 }
 
 fn new_field(database: &Database) -> Option<&str> {
-    let is_new = |field: &&str| !field.is_empty() && known(database).is_none_or(|known| known.field != *field);
+    let is_new = |field: &&str| !field.is_empty() && stored(database).is_none_or(|stored| stored.field != *field);
     database.spec.restore_to.as_deref().filter(is_new)
 }
 
-fn known(database: &Database) -> Option<&BroughtBack> {
+fn stored(database: &Database) -> Option<&BroughtBack> {
     database.status.as_ref()?.restore.as_ref()
 }
 
-fn annotated(database: &Database) -> Option<&str> {
+fn annotation_of(database: &Database) -> Option<&str> {
     database.metadata.annotations.as_ref()?.get(RESTORE).map(String::as_str)
 }
 
-fn wish(asked: &str) -> Option<RestoreWish> {
-    let mut parts = asked.split('/');
+fn parse_target(request: &str) -> Option<RestoreAction> {
+    let mut parts = request.split('/');
     let text = parts.next().unwrap_or_default().trim();
     match text {
-        "latest" => Some(RestoreWish::Latest),
-        "undo" => Some(RestoreWish::Undo),
-        "done" => Some(RestoreWish::Done),
+        "latest" => Some(RestoreAction::Latest),
+        "undo" => Some(RestoreAction::Undo),
+        "done" => Some(RestoreAction::Done),
         _ => match text.strip_prefix("before ") {
             Some(transaction) => {
-                // An LSN has such a sign itself: 0/1A2B3C4D.
+                // An LSN contains a slash itself: 0/1A2B3C4D.
                 let low = parts.next().filter(|low| low.len() > 4 && low.bytes().all(|byte| byte.is_ascii_hexdigit()));
                 let low = low.map(|low| format!("/{low}")).unwrap_or_default();
-                Some(RestoreWish::Before(transaction.trim().to_owned() + &low))
+                Some(RestoreAction::Before(transaction.trim().to_owned() + &low))
             }
-            // Which instants can be had knows the agent.
-            None => text.contains(|c: char| c.is_ascii_digit()).then(|| RestoreWish::At(time(asked).to_owned())),
+            // The agent checks whether the time is restorable.
+            None => text.contains(|c: char| c.is_ascii_digit()).then(|| RestoreAction::At(time_part(request).to_owned())),
         },
     }
 }
 
-/// Without the `/2` that makes a value count again. The slashes of `2026/11/21` and `Europe/Berlin` stay.
-fn time(asked: &str) -> &str {
+/// Strips the `/2` that makes a repeated value distinct. The slashes of `2026/11/21` and `Europe/Berlin` stay.
+fn time_part(request: &str) -> &str {
     let is_suffix = |at: &usize| {
-        let (before, after) = (&asked[..*at], &asked[at + 1..]);
+        let (before, after) = (&request[..*at], &request[at + 1..]);
         let word = before.rsplit([' ', '[']).next().unwrap_or_default();
         let in_zone = word != "UTC" && [word, after].iter().all(|text| text.starts_with(char::is_uppercase));
         !in_zone && (before.contains(':') || !after.contains(':'))
     };
-    asked[..asked.match_indices('/').map(|(at, _)| at).find(is_suffix).unwrap_or(asked.len())].trim()
+    request[..request.match_indices('/').map(|(at, _)| at).find(is_suffix).unwrap_or(request.len())].trim()
 }
 
-/// Who is asked, as `regentctl restore` chooses: whoever keeps something decides about it, else whoever makes backups.
-fn members(seen: &ObservedState, to: &RestoreWish) -> Vec<String> {
-    let told = |fits: fn(&Told) -> bool| seen.restores.iter().filter(move |(_, told)| fits(told)).map(|(pod, _)| pod.clone());
-    let view = seen.view.as_ref();
-    match to {
-        RestoreWish::Done => told(|told| told.kept).collect(),
-        RestoreWish::Undo => {
-            let keeper = view.and_then(|view| view.members.iter().find(|member| Some(member.id) == view.kept_by));
-            told(|told| told.goes_on().is_some())
+/// Selects pods as `regentctl restore` does: a member that retains pre-restore data, or else the one that takes backups.
+fn select_pods(observed: &ObservedState, target: &RestoreAction) -> Vec<String> {
+    let report = |matches: fn(&RestoreReport) -> bool| {
+        observed.restores.iter().filter(move |(_, report)| matches(report)).map(|(pod, _)| pod.clone())
+    };
+    let view = observed.view.as_ref();
+    match target {
+        RestoreAction::Done => report(|report| report.kept).collect(),
+        RestoreAction::Undo => {
+            let holder = view.and_then(|view| view.members.iter().find(|member| Some(member.id) == view.kept_by));
+            report(|report| report.running().is_some())
                 .next()
-                .or_else(|| keeper.map(|keeper| keeper.name.clone()))
+                .or_else(|| holder.map(|holder| holder.name.clone()))
                 .into_iter()
                 .collect()
         }
-        _ => told(|told| told.kept).next().or_else(|| view.and_then(maker).map(str::to_owned)).into_iter().collect(),
+        _ => report(|report| report.kept).next().or_else(|| view.and_then(backup_pod).map(str::to_owned)).into_iter().collect(),
     }
 }
 
-/// How far it is. A member that starts anew meanwhile goes on by itself.
-fn follow(known: BroughtBack, told: &BTreeMap<String, Told>) -> BroughtBack {
-    let status = told.get(&known.by).and_then(|told| told.status.as_ref()).filter(|_| !known.over);
-    let Some(status) = status else { return known };
-    let is_another = !status.id.is_empty() && status.id != known.number && (status.over || !known.number.is_empty());
-    if is_another || *status == Told::never() {
-        // That is the end of another one: of the restore before, if this wish has never reached the member.
-        let over = !known.number.is_empty();
-        let says = if over { REPLACED } else { UNHEARD };
-        return BroughtBack { says: format!("{} {says}", known.by), over, ..known };
+/// Updates the status from the member's report. A member that restarts resumes the restore by itself.
+fn track(stored: BroughtBack, report: &BTreeMap<String, RestoreReport>) -> BroughtBack {
+    let status = report.get(&stored.by).and_then(|report| report.status.as_ref()).filter(|_| !stored.over);
+    let Some(status) = status else { return stored };
+    let is_another = !status.id.is_empty() && status.id != stored.number && (status.over || !stored.number.is_empty());
+    if is_another || *status == RestoreReport::never_requested() {
+        // The report is about another restore: the previous one, if this request never reached the member.
+        let finished = !stored.number.is_empty();
+        let message = if finished { SUPERSEDED } else { NOT_RECEIVED };
+        return BroughtBack { says: format!("{} {message}", stored.by), over: finished, ..stored };
     }
-    let says = match (status.over, status.error.as_str()) {
-        (false, _) => format!("{}: {}", known.by, status.doing),
+    let message = match (status.over, status.error.as_str()) {
+        (false, _) => format!("{}: {}", stored.by, status.doing),
         (true, "") => format!(
             "the database now has {}: check the data. {} deletes the pre-restore data on {}, {} rolls back to it",
             status.wish,
-            unused(Some(&known), "done"),
-            known.by,
-            unused(Some(&known), "undo")
+            unused_annotation(Some(&stored), "done"),
+            stored.by,
+            unused_annotation(Some(&stored), "undo")
         ),
-        (true, error) if wish(&known.asked) == Some(RestoreWish::Undo) => error.to_owned(),
+        (true, error) if parse_target(&stored.asked) == Some(RestoreAction::Undo) => error.to_owned(),
         (true, error) => format!("the restore failed, and the data is unchanged: {error}"),
     };
-    BroughtBack { says, over: status.over, number: status.id.clone(), ..known }
+    BroughtBack { says: message, over: status.over, number: status.id.clone(), ..stored }
 }
 
-// === impl Told ===
-
-impl Told {
-    /// Of a member that was never asked for one.
-    pub(super) fn never() -> RestoreStatus {
+impl RestoreReport {
+    /// The status of a member that never received a restore request.
+    pub(super) fn never_requested() -> RestoreStatus {
         RestoreStatus { over: true, ..RestoreStatus::default() }
     }
 
-    /// The restore that is under way there.
-    fn goes_on(&self) -> Option<&RestoreStatus> {
+    fn running(&self) -> Option<&RestoreStatus> {
         self.status.as_ref().filter(|status| !status.over)
     }
 }
@@ -256,120 +268,126 @@ mod tests {
     use super::super::plan::tests::{database, healthy};
     use super::*;
 
-    fn ask(database: &mut Database, seen: &ObservedState, wish: &str) -> (Vec<(String, RestoreWish)>, BroughtBack) {
-        database.metadata.annotations = Some([(RESTORE.to_owned(), wish.to_owned())].into());
-        let (steps, noted) = step(database, seen);
-        let asked = steps.into_iter().map(|step| match step {
-            Step::BringBack { pod, to } => (pod, to),
+    fn submit(database: &mut Database, observed: &ObservedState, value: &str) -> (Vec<(String, RestoreAction)>, BroughtBack) {
+        database.metadata.annotations = Some([(RESTORE.to_owned(), value.to_owned())].into());
+        let (steps, record) = step(database, observed);
+        let request = steps.into_iter().map(|step| match step {
+            Step::BringBack { pod, to: target } => (pod, target),
             other => panic!("{other:?}"),
         });
-        (asked.collect(), noted.unwrap())
+        (request.collect(), record.unwrap())
     }
 
     #[test]
-    fn a_wish_goes_to_one_replica_once_and_is_followed_until_it_has_ended() {
+    fn request_is_sent_to_one_replica_once_and_tracked_until_it_finishes() {
         let mut database = database(json!({ "engine": "postgres" }));
-        let mut seen = healthy(&database);
+        let mut observed = healthy(&database);
         let at = "2026-11-21T10:00:00Z";
-        assert!(ask(&mut database, &seen, at).0.is_empty(), "a manifest that is applied anew is no wish");
+        assert!(submit(&mut database, &observed, at).0.is_empty(), "a manifest that is applied anew is no wish");
         database.status = Some(DatabaseStatus::default());
-        let (steps, noted) = ask(&mut database, &seen, at);
-        assert_eq!(steps, [("shop-2".to_owned(), RestoreWish::At(at.to_owned()))]);
-        database.status = Some(DatabaseStatus { restore: Some(noted), ..DatabaseStatus::default() });
-        assert!(is_open(&database));
-        let open = Told { status: Some(RestoreStatus::default()), kept: false };
-        seen.restores = [("shop-2".to_owned(), open)].into();
-        let (steps, second) = ask(&mut database, &seen, "latest");
+        let (steps, record) = submit(&mut database, &observed, at);
+        assert_eq!(steps, [("shop-2".to_owned(), RestoreAction::At(at.to_owned()))]);
+        database.status = Some(DatabaseStatus { restore: Some(record), ..DatabaseStatus::default() });
+        assert!(is_pending(&database));
+        let running = RestoreReport { status: Some(RestoreStatus::default()), kept: false };
+        observed.restores = [("shop-2".to_owned(), running)].into();
+        let (steps, second) = submit(&mut database, &observed, "latest");
         assert!(steps.is_empty() && second.by == "shop-2" && !second.over, "{second:?}");
-        assert_eq!(ask(&mut database, &seen, "undo").0, [("shop-2".to_owned(), RestoreWish::Undo)]);
-        seen.restores.clear();
+        assert_eq!(submit(&mut database, &observed, "undo").0, [("shop-2".to_owned(), RestoreAction::Undo)]);
+        observed.restores.clear();
         for another in ["undo", "latest"] {
-            let (steps, unclear) = ask(&mut database, &seen, another);
-            assert!(steps.is_empty() && !unclear.over && unclear.by == "shop-2", "it may be at it: {unclear:?}");
+            let (steps, unknown) = submit(&mut database, &observed, another);
+            assert!(steps.is_empty() && !unknown.over && unknown.by == "shop-2", "it may be at it: {unknown:?}");
         }
         let status = RestoreStatus { wish: format!("what was committed up to {at}"), over: true, ..RestoreStatus::default() };
-        seen.restores = [("shop-2".to_owned(), Told { status: Some(status), kept: true })].into();
-        let (steps, noted) = ask(&mut database, &seen, at);
-        assert!(steps.is_empty() && noted.over && noted.says.contains("regent.dev/restore=undo"), "{noted:?}");
-        database.status = Some(DatabaseStatus { restore: Some(noted), ..DatabaseStatus::default() });
-        assert!(!is_open(&database));
-        let (steps, done) = ask(&mut database, &seen, "done");
-        assert_eq!(steps, [("shop-2".to_owned(), RestoreWish::Done)]);
+        observed.restores = [("shop-2".to_owned(), RestoreReport { status: Some(status), kept: true })].into();
+        let (steps, record) = submit(&mut database, &observed, at);
+        assert!(steps.is_empty() && record.over && record.says.contains("regent.dev/restore=undo"), "{record:?}");
+        database.status = Some(DatabaseStatus { restore: Some(record), ..DatabaseStatus::default() });
+        assert!(!is_pending(&database));
+        let (steps, done) = submit(&mut database, &observed, "done");
+        assert_eq!(steps, [("shop-2".to_owned(), RestoreAction::Done)]);
         database.status = Some(DatabaseStatus { restore: Some(done), ..DatabaseStatus::default() });
-        let (steps, again) = ask(&mut database, &seen, at);
-        assert!(steps.is_empty() && again.over && again.says.starts_with("refused"), "an old manifest: {again:?}");
-        assert_eq!(ask(&mut database, &seen, &format!("{at}/2")).0, [("shop-2".to_owned(), RestoreWish::At(at.to_owned()))]);
+        let (steps, repeat) = submit(&mut database, &observed, at);
+        assert!(steps.is_empty() && repeat.over && repeat.says.starts_with("refused"), "an old manifest: {repeat:?}");
+        assert_eq!(
+            submit(&mut database, &observed, &format!("{at}/2")).0,
+            [("shop-2".to_owned(), RestoreAction::At(at.to_owned()))]
+        );
         database.status =
-            Some(DatabaseStatus { restore: Some(ask(&mut database, &seen, "latest").1), ..DatabaseStatus::default() });
-        assert!(ask(&mut database, &seen, "done").0.is_empty(), "the word of an earlier restore ends no later one");
-        assert_eq!([next(&database, "done"), next(&database, "undo")], ["regent.dev/restore=done/2", "regent.dev/restore=undo"]);
-        assert_eq!(ask(&mut database, &seen, "done/2").0, [("shop-2".to_owned(), RestoreWish::Done)]);
-        seen.restores.get_mut("shop-2").unwrap().status = Some(Told::never());
+            Some(DatabaseStatus { restore: Some(submit(&mut database, &observed, "latest").1), ..DatabaseStatus::default() });
+        assert!(submit(&mut database, &observed, "done").0.is_empty(), "the word of an earlier restore ends no later one");
+        assert_eq!(
+            [next_annotation(&database, "done"), next_annotation(&database, "undo")],
+            ["regent.dev/restore=done/2", "regent.dev/restore=undo"]
+        );
+        assert_eq!(submit(&mut database, &observed, "done/2").0, [("shop-2".to_owned(), RestoreAction::Done)]);
+        observed.restores.get_mut("shop-2").unwrap().status = Some(RestoreReport::never_requested());
         database.status = Some(DatabaseStatus::default());
-        seen.view.as_mut().unwrap().kept_by = Some(2);
-        assert_eq!(ask(&mut database, &seen, "undo").0, [("shop-1".to_owned(), RestoreWish::Undo)]);
+        observed.view.as_mut().unwrap().kept_by = Some(2);
+        assert_eq!(submit(&mut database, &observed, "undo").0, [("shop-1".to_owned(), RestoreAction::Undo)]);
     }
 
     #[test]
-    fn the_end_of_the_restore_before_is_not_told_as_the_end_of_one_that_nobody_has_heard_of() {
-        let known = BroughtBack { asked: "latest/2".to_owned(), by: "shop-2".to_owned(), ..BroughtBack::default() };
-        let told = |id: &str, over: bool| -> BTreeMap<String, Told> {
+    fn previous_restore_result_is_not_reported_for_a_lost_request() {
+        let stored = BroughtBack { asked: "latest/2".to_owned(), by: "shop-2".to_owned(), ..BroughtBack::default() };
+        let report = |id: &str, over: bool| -> BTreeMap<String, RestoreReport> {
             let status = RestoreStatus { id: id.to_owned(), wish: "latest".to_owned(), over, ..RestoreStatus::default() };
-            [("shop-2".to_owned(), Told { status: Some(status), kept: true })].into()
+            [("shop-2".to_owned(), RestoreReport { status: Some(status), kept: true })].into()
         };
-        let unheard = follow(known.clone(), &told("1", true));
-        assert!(!unheard.over && unheard.says.contains("append /2"), "{unheard:?}");
-        let begun = follow(known, &told("2", false));
-        assert_eq!((begun.over, begun.number.as_str()), (false, "2"));
-        assert!(follow(begun.clone(), &told("2", true)).says.contains("check the data"));
-        assert!(follow(begun, &told("3", true)).says.contains("another restore"));
-        let by_older = BroughtBack { by: "shop-2".to_owned(), ..BroughtBack::default() };
-        assert!(follow(by_older, &told("", true)).over, "an older agent names none");
+        let lost = track(stored.clone(), &report("1", true));
+        assert!(!lost.over && lost.says.contains("append /2"), "{lost:?}");
+        let started = track(stored, &report("2", false));
+        assert_eq!((started.over, started.number.as_str()), (false, "2"));
+        assert!(track(started.clone(), &report("2", true)).says.contains("check the data"));
+        assert!(track(started, &report("3", true)).says.contains("another restore"));
+        let on_old_agent = BroughtBack { by: "shop-2".to_owned(), ..BroughtBack::default() };
+        assert!(track(on_old_agent, &report("", true)).over, "an older agent names none");
     }
 
     #[test]
-    fn what_is_no_wish_is_refused_with_those_that_there_are() {
+    fn targets_are_parsed_and_invalid_requests_are_refused() {
         for (text, expected) in [
-            ("latest/2", Some(RestoreWish::Latest)),
-            ("before 0-1-100", Some(RestoreWish::Before("0-1-100".to_owned()))),
-            ("before 705/2", Some(RestoreWish::Before("705".to_owned()))),
-            ("before 0/1A2B3C4D/2", Some(RestoreWish::Before("0/1A2B3C4D".to_owned()))),
-            ("2026-11-21 10:00:00+01/again", Some(RestoreWish::At("2026-11-21 10:00:00+01".to_owned()))),
-            ("2026/11/21 10:00:00 Europe/Berlin/2", Some(RestoreWish::At("2026/11/21 10:00:00 Europe/Berlin".to_owned()))),
-            ("2026-11-21T10:00:00Z/INC-7", Some(RestoreWish::At("2026-11-21T10:00:00Z".to_owned()))),
-            ("@1795255200/2", Some(RestoreWish::At("@1795255200".to_owned()))),
+            ("latest/2", Some(RestoreAction::Latest)),
+            ("before 0-1-100", Some(RestoreAction::Before("0-1-100".to_owned()))),
+            ("before 705/2", Some(RestoreAction::Before("705".to_owned()))),
+            ("before 0/1A2B3C4D/2", Some(RestoreAction::Before("0/1A2B3C4D".to_owned()))),
+            ("2026-11-21 10:00:00+01/again", Some(RestoreAction::At("2026-11-21 10:00:00+01".to_owned()))),
+            ("2026/11/21 10:00:00 Europe/Berlin/2", Some(RestoreAction::At("2026/11/21 10:00:00 Europe/Berlin".to_owned()))),
+            ("2026-11-21T10:00:00Z/INC-7", Some(RestoreAction::At("2026-11-21T10:00:00Z".to_owned()))),
+            ("@1795255200/2", Some(RestoreAction::At("@1795255200".to_owned()))),
             ("yesterday", None),
             ("", None),
         ] {
-            assert_eq!(wish(text), expected, "{text}");
+            assert_eq!(parse_target(text), expected, "{text}");
         }
         let mut database = database(json!({ "engine": "postgres" }));
         database.status = Some(DatabaseStatus::default());
-        let seen = healthy(&database);
-        let (steps, noted) = ask(&mut database, &seen, "undo");
-        assert!(steps.is_empty() && noted.says.contains("no pre-restore data is retained"), "{noted:?}");
+        let observed = healthy(&database);
+        let (steps, record) = submit(&mut database, &observed, "undo");
+        assert!(steps.is_empty() && record.says.contains("no pre-restore data is retained"), "{record:?}");
     }
 
     #[test]
-    fn the_field_counts_once_for_each_value_and_wakes_no_annotation() {
+    fn restore_to_runs_once_per_value_and_does_not_trigger_an_old_annotation() {
         let mut database = database(json!({ "engine": "postgres", "restoreTo": "latest" }));
-        let seen = healthy(&database);
-        let look = |database: &mut Database| {
-            let (steps, noted) = step(database, &seen);
-            let restore = noted.map(|noted| BroughtBack { over: true, ..noted });
+        let observed = healthy(&database);
+        let reconcile = |database: &mut Database| {
+            let (steps, record) = step(database, &observed);
+            let restore = record.map(|record| BroughtBack { over: true, ..record });
             database.status = Some(DatabaseStatus { restore, ..DatabaseStatus::default() });
             steps.len()
         };
-        let annotate = |database: &mut Database, wish: &str| {
-            database.metadata.annotations = Some([(RESTORE.to_owned(), wish.to_owned())].into());
+        let annotate = |database: &mut Database, value: &str| {
+            database.metadata.annotations = Some([(RESTORE.to_owned(), value.to_owned())].into());
         };
         annotate(&mut database, "2026-11-21T08:00:00Z");
-        assert_eq!([look(&mut database), look(&mut database)], [0, 0], "it was made with both");
+        assert_eq!([reconcile(&mut database), reconcile(&mut database)], [0, 0], "it was made with both");
         database.spec.restore_to = Some("2026-11-21T10:00:00Z".to_owned());
-        assert_eq!([look(&mut database), look(&mut database)], [1, 0]);
+        assert_eq!([reconcile(&mut database), reconcile(&mut database)], [1, 0]);
         annotate(&mut database, "2026-11-21T09:00:00Z");
-        assert_eq!([look(&mut database), look(&mut database)], [1, 0], "and the field is not asked for again");
+        assert_eq!([reconcile(&mut database), reconcile(&mut database)], [1, 0], "and the field is not asked for again");
         database.spec.restore_to = Some("latest".to_owned());
-        assert_eq!([look(&mut database), look(&mut database)], [0, 0], "an old manifest");
+        assert_eq!([reconcile(&mut database), reconcile(&mut database)], [0, 0], "an old manifest");
     }
 }

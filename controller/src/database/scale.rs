@@ -5,42 +5,43 @@
 
 use super::kind::Database;
 use super::observed::ObservedState;
-use super::plan::{copies_of, name};
+use super::plan::{name, synced_pods};
 use super::rollout;
 
-/// The number of its pods while it runs.
-pub(super) fn pods(database: &Database, seen: &ObservedState) -> i32 {
-    let (wanted, has) = (database.spec.members, seen.set.as_ref().map_or(0, |set| set.members));
-    let waits = has > 0 && has != wanted && (rollout::is_between(database, seen) || !seen.in_the_way.is_empty());
-    if waits || lacking(database, seen).is_some() { has } else { wanted }
+/// The pod count while the database runs.
+pub(super) fn pod_count(database: &Database, observed: &ObservedState) -> i32 {
+    let (desired, current) = (database.spec.members, observed.set.as_ref().map_or(0, |set| set.members));
+    let is_blocked =
+        current > 0 && current != desired && (rollout::is_mid_upgrade(database, observed) || !observed.in_the_way.is_empty());
+    if is_blocked || first_unsynced(database, observed).is_some() { current } else { desired }
 }
 
-/// Why there are not more of them.
-pub(super) fn in_the_way(seen: &ObservedState) -> Option<String> {
-    let claims = Some(seen.in_the_way.join(", ")).filter(|claims| !claims.is_empty())?;
+/// Why a scale-up is blocked.
+pub(super) fn scale_up_blocker(observed: &ObservedState) -> Option<String> {
+    let claims = Some(observed.in_the_way.join(", ")).filter(|claims| !claims.is_empty())?;
     Some(format!(
         "a new member would mount {claims}, which does not belong to this Database: scaling up continues once that is gone"
     ))
 }
 
-/// Why pods stay that are not wanted any more.
-pub(super) fn waits(database: &Database, seen: &ObservedState) -> Option<String> {
-    let lacking = lacking(database, seen).filter(|_| database.spec.running)?;
+/// Why surplus pods are not removed yet.
+pub(super) fn scale_down_blocker(database: &Database, observed: &ObservedState) -> Option<String> {
+    let unsynced = first_unsynced(database, observed).filter(|_| database.spec.running)?;
     let (name, members) = (name(database), database.spec.members);
     Some(format!(
-        "pods {name}-{members} and higher are removed when all remaining members have caught up: {name}-{lacking} has not"
+        "pods {name}-{members} and higher are removed when all remaining members have caught up: {name}-{unsynced} has not"
     ))
 }
 
-/// The first pod that stays without a copy, while others shall go.
-fn lacking(database: &Database, seen: &ObservedState) -> Option<i32> {
-    let wanted = database.spec.members;
-    seen.set.as_ref().filter(|set| set.members > wanted)?;
-    let has_copy = |number: &i32| {
-        let pod = format!("{}-{number}", name(database));
-        seen.view.as_ref().is_some_and(|view| copies_of(view).any(|copy| copy == pod))
+/// During a scale-down, the first remaining pod that lacks a copy of the data.
+fn first_unsynced(database: &Database, observed: &ObservedState) -> Option<i32> {
+    let desired = database.spec.members;
+    observed.set.as_ref().filter(|set| set.members > desired)?;
+    let has_copy = |ordinal: &i32| {
+        let pod = format!("{}-{ordinal}", name(database));
+        observed.view.as_ref().is_some_and(|view| synced_pods(view).any(|copy| copy == pod))
     };
-    (0..wanted).find(|number| !has_copy(number))
+    (0..desired).find(|ordinal| !has_copy(ordinal))
 }
 
 #[cfg(test)]
@@ -52,31 +53,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_go_when_all_who_stay_have_the_data_and_wake_before_they_go() {
+    fn scale_down_waits_until_remaining_members_run_and_have_the_data() {
         let mut database = database(json!({ "engine": "postgres", "members": 1 }));
-        let mut seen = healthy(&database);
-        seen.set.as_mut().unwrap().members = 3;
-        assert_eq!(pods(&database, &seen), 1);
-        let view = seen.view.as_mut().unwrap();
+        let mut observed = healthy(&database);
+        observed.set.as_mut().unwrap().members = 3;
+        assert_eq!(pod_count(&database, &observed), 1);
+        let view = observed.view.as_mut().unwrap();
         (view.primary, view.members[0].state, view.members[1].state) = (Some(2), "starting".to_owned(), "running".to_owned());
-        assert_eq!(pods(&database, &seen), 3);
-        let told = plan(&database, &seen, "2026-01-01T00:00:00Z");
-        assert!(told.status.says.contains("shop-0 has not"), "{} {}", reason(&told, "Settled"), told.status.says);
-        (seen.view, database.spec.running) = (None, false);
-        assert_eq!(pods(&database, &seen), 3, "asleep");
+        assert_eq!(pod_count(&database, &observed), 3);
+        let planned = plan(&database, &observed, "2026-01-01T00:00:00Z");
+        assert!(planned.status.says.contains("shop-0 has not"), "{} {}", reason(&planned, "Settled"), planned.status.says);
+        (observed.view, database.spec.running) = (None, false);
+        assert_eq!(pod_count(&database, &observed), 3, "asleep");
         database.spec.members = 5;
-        assert_eq!(pods(&database, &seen), 5);
+        assert_eq!(pod_count(&database, &observed), 5);
     }
 
     #[test]
-    fn no_member_is_added_upon_a_volume_of_somebody_else() {
+    fn scale_up_is_blocked_by_a_foreign_claim() {
         let database = database(json!({ "engine": "postgres", "members": 5 }));
-        let mut seen = healthy(&database);
-        seen.set.as_mut().unwrap().members = 3;
-        assert_eq!(pods(&database, &seen), 5);
-        seen.in_the_way = vec!["PersistentVolumeClaim data-shop-4".to_owned()];
-        assert_eq!(pods(&database, &seen), 3);
-        let told = plan(&database, &seen, "2026-01-01T00:00:00Z");
-        assert_eq!(reason(&told, "Settled"), "False NameTaken", "{}", told.status.says);
+        let mut observed = healthy(&database);
+        observed.set.as_mut().unwrap().members = 3;
+        assert_eq!(pod_count(&database, &observed), 5);
+        observed.in_the_way = vec!["PersistentVolumeClaim data-shop-4".to_owned()];
+        assert_eq!(pod_count(&database, &observed), 3);
+        let planned = plan(&database, &observed, "2026-01-01T00:00:00Z");
+        assert_eq!(reason(&planned, "Settled"), "False NameTaken", "{}", planned.status.says);
     }
 }

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::connection::print;
+use super::connection::fingerprint;
 use super::kind::DatabaseSpec;
 use crate::names;
 
@@ -24,9 +24,9 @@ pub(super) fn annotations(spec: &DatabaseSpec) -> Option<&BTreeMap<String, Strin
 }
 
 /// Completes the metadata of a pod that uses the identity. Clouds inject it when a pod is created, so a change must replace pods.
-pub(super) fn mark(spec: &DatabaseSpec, metadata: &mut Value) {
+pub(super) fn annotate_pod(spec: &DatabaseSpec, metadata: &mut Value) {
     let Some(annotations) = annotations(spec) else { return };
-    metadata["annotations"][names::SERVICE_ACCOUNT_HASH] = json!(print(&json!(annotations).to_string()));
+    metadata["annotations"][names::SERVICE_ACCOUNT_HASH] = json!(fingerprint(&json!(annotations).to_string()));
     if annotations.contains_key("azure.workload.identity/client-id") {
         metadata["labels"]["azure.workload.identity/use"] = json!("true");
     }

@@ -4,18 +4,18 @@ use regent_core::Reason;
 
 use super::kind::{Condition, Database};
 use super::observed::ObservedState;
-use super::plan::{Finding, name, server};
+use super::plan::{Finding, name, running_primary};
 use crate::cluster::members::View;
 
 /// The pod on which a write would succeed.
 pub(super) fn pod(view: &View) -> Option<&str> {
-    server(view).filter(|_| view.not_serving().is_none())
+    running_primary(view).filter(|_| view.not_serving().is_none())
 }
 
 /// Whether no server runs under a lease. A primary that is only overloaded or blocked still has sessions to lose.
 pub(super) fn has_no_primary(view: &View) -> bool {
     let cause = view.not_serving().and_then(|serving| serving.cause());
-    server(view).is_none() || matches!(cause, Some(Reason::QuorumLost | Reason::NoPrimary | Reason::LeaseExpired))
+    running_primary(view).is_none() || matches!(cause, Some(Reason::QuorumLost | Reason::NoPrimary | Reason::LeaseExpired))
 }
 
 /// Whether `condition` says that agents respond, but writes fail.
@@ -24,22 +24,22 @@ pub(super) fn is_outage(condition: &Condition) -> bool {
     condition.type_ == "Serving" && condition.status == "False" && !has_other_cause
 }
 
-pub(super) fn finding(database: &Database, seen: &ObservedState) -> Finding {
+pub(super) fn finding(database: &Database, observed: &ObservedState) -> Finding {
     if !database.spec.running {
         return Err(("Sleeping", "the database is stopped: set running: true to start it".to_owned()));
     }
-    if seen.view.as_ref().and_then(pod).is_some() {
+    if observed.view.as_ref().and_then(pod).is_some() {
         return Ok(());
     }
     // The message of `NoPrimary` changes with each step of a failover, and each change would be a write to the API server.
-    let verdict = seen.view.as_ref().and_then(View::not_serving).filter(|serving| serving.cause() != Some(Reason::NoPrimary));
+    let verdict = observed.view.as_ref().and_then(View::not_serving).filter(|serving| serving.cause() != Some(Reason::NoPrimary));
     let cause = verdict
         .map(|serving| (serving.cause().unwrap_or(Reason::NoPrimary).code(), format!("{}. {}", serving.message, serving.remedy)));
-    Err(match (&seen.trouble, cause) {
-        (Some(trouble), Some((_, cause))) => ("PodFails", format!("{trouble}; {cause}")),
-        (Some(trouble), None) => ("PodFails", trouble.clone()),
+    Err(match (&observed.trouble, cause) {
+        (Some(problem), Some((_, cause))) => ("PodFails", format!("{problem}; {cause}")),
+        (Some(problem), None) => ("PodFails", problem.clone()),
         (None, Some(cause)) => cause,
-        (None, None) if seen.view.is_none() => ("Starting", "no agent answers yet".to_owned()),
+        (None, None) if observed.view.is_none() => ("Starting", "no agent answers yet".to_owned()),
         (None, None) => {
             let list = format!("kubectl exec {}-0 -c regent-agent -- /regentctl list", name(database));
             ("NoPrimary", format!("no primary accepts writes: for the cause, run {list}"))
@@ -61,15 +61,15 @@ mod tests {
     fn only_a_lasting_loss_of_the_primary_lets_a_rollout_replace_all_pods() {
         for (cause, later) in [("QuorumLost", 0), ("ProbeFailing", 3), ("CommitsWaiting", 3)] {
             let mut database = database(json!({ "engine": "postgres" }));
-            let mut seen = healthy(&database);
-            let view = seen.view.as_mut().unwrap();
+            let mut observed = healthy(&database);
+            let view = observed.view.as_mut().unwrap();
             view.members.truncate(1);
             view.serving = serde_json::from_value(json!({ "ok": false, "reason": cause, "message": "", "remedy": "" })).unwrap();
-            let first = plan(&database, &seen, START);
+            let first = plan(&database, &observed, START);
             assert_eq!((reason(&first, "Serving"), first.status.serving.as_str()), (format!("False {cause}"), "none"));
             database.status = Some(first.status);
-            assert_eq!(partition(&database, &seen, "changed", START), 3, "{cause}");
-            assert_eq!(partition(&database, &seen, "changed", "2026-01-01T00:02:00Z"), later, "{cause}");
+            assert_eq!(partition(&database, &observed, "changed", START), 3, "{cause}");
+            assert_eq!(partition(&database, &observed, "changed", "2026-01-01T00:02:00Z"), later, "{cause}");
         }
     }
 }

@@ -4,77 +4,77 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::kind::{Database, Switchover, SwitchoverWait};
 use super::observed::ObservedState;
-use super::plan::{Step, name, server};
+use super::plan::{Step, name, running_primary};
 
-/// Annotation: the name of the pod that shall be primary, or `any`; behind a `/` anything that makes it another wish than the last one.
+/// Annotation: the target pod, or `any`. A suffix after `/` makes the request distinct from the last one.
 pub const SWITCHOVER: &str = "regent.dev/switchover";
-/// Ends the status of a running switchover in release `2485ba03`, which has no field `from`.
-const HANDS_OVER: &str = " hands over";
-/// Whoever is best.
+/// The suffix of a running switchover's status message in release `2485ba03`, which has no field `from`.
+const LEGACY_SUFFIX: &str = " hands over";
+/// Selects the best replica.
 const ANY: &str = "any";
 /// How long a switchover waits for a replica or a lock.
 const MAX_WAIT: SignedDuration = SignedDuration::from_secs(60);
 
-/// The wish that is not carried out yet, and what is written down of it before: it counts once, even if its end is never known.
-pub(super) fn step(database: &Database, seen: &ObservedState, now: Timestamp) -> (Option<Step>, Option<Switchover>) {
-    let known = database.status.as_ref().and_then(|status| status.switchover.clone());
+/// The step for a pending request, and the status to record first. A request runs at most once, even if its outcome is unknown.
+pub(super) fn step(database: &Database, observed: &ObservedState, now: Timestamp) -> (Option<Step>, Option<Switchover>) {
+    let stored = database.status.as_ref().and_then(|status| status.switchover.clone());
     let annotations = database.metadata.annotations.as_ref();
-    let Some(asked) = annotations.and_then(|annotations| annotations.get(SWITCHOVER)) else {
-        return (None, known.map(cancelled));
+    let Some(request) = annotations.and_then(|annotations| annotations.get(SWITCHOVER)) else {
+        return (None, stored.map(cancelled));
     };
-    let done = |says: &str| Some(Switchover { asked: asked.clone(), says: says.to_owned(), ..Switchover::default() });
-    let primary = seen.view.as_ref().and_then(server);
+    let report = |message: &str| Some(Switchover { asked: request.clone(), says: message.to_owned(), ..Switchover::default() });
+    let primary = observed.view.as_ref().and_then(running_primary);
     let mut progress = String::new();
-    if let Some(wait) = waiting(database, asked) {
+    if let Some(wait) = waiting(database, request) {
         let blocker = &wait.blocker;
         // Attempts take up almost all of the wait, so the blocker stays visible during them.
         progress = format!("; last blocker: {blocker}");
         if primary.is_some_and(|primary| primary != wait.primary) {
-            return (None, done("refused: the primary changed while the switchover waited"));
+            return (None, report("refused: the primary changed while the switchover waited"));
         }
-        // The controller may have been down since the last attempt. Nobody expects a switchover that late.
+        // The controller may have been down since the last attempt. Users do not expect a switchover that late.
         if !wait.since.parse().is_ok_and(|since| now.duration_since(since) < MAX_WAIT) {
-            return (None, done(&format!("refused: the switchover would stall writes: {blocker}")));
+            return (None, report(&format!("refused: the switchover would stall writes: {blocker}")));
         }
-    } else if let Some(told) = known.as_ref().filter(|known| known.asked == *asked) {
-        let former = told.from.as_deref().or_else(|| told.says.strip_suffix(HANDS_OVER));
+    } else if let Some(last) = stored.as_ref().filter(|stored| stored.asked == *request) {
+        let former = last.from.as_deref().or_else(|| last.says.strip_suffix(LEGACY_SUFFIX));
         return match primary.filter(|primary| former.is_some_and(|former| former != *primary)) {
-            Some(primary) => (None, done(&format!("{primary} is primary"))),
-            None => (None, known),
+            Some(primary) => (None, report(&format!("{primary} is primary"))),
+            None => (None, stored),
         };
     }
     if database.status.is_none() {
-        return (None, done("ignored: it was already set when the database was created"));
+        return (None, report("ignored: it was already set when the database was created"));
     }
-    let Some((view, primary)) = seen.view.as_ref().zip(primary) else {
-        return (None, done("refused: there is no primary; retry when there is one"));
+    let Some((view, primary)) = observed.view.as_ref().zip(primary) else {
+        return (None, report("refused: there is no primary; retry when there is one"));
     };
-    let to = asked.split('/').next().unwrap_or_default();
+    let to = request.split('/').next().unwrap_or_default();
     if to == primary {
-        return (None, done(&format!("{to} is primary")));
+        return (None, report(&format!("{to} is primary")));
     }
     if to != ANY && !view.members.iter().any(|member| member.name == to) {
         let members: Vec<&str> = view.members.iter().map(|member| member.name.as_str()).collect();
-        return (None, done(&format!("refused: {} has no member '{to}'; it has {}", name(database), members.join(", "))));
+        return (None, report(&format!("refused: {} has no member '{to}'; it has {}", name(database), members.join(", "))));
     }
     if view.witness().is_some_and(|witness| witness.name == to) {
-        return (None, done(&format!("refused: {to} is a witness and has no database; name a replica")));
+        return (None, report(&format!("refused: {to} is a witness and has no database; name a replica")));
     }
     let to = (to != ANY).then(|| to.to_owned());
     let running =
-        done(&format!("{primary} hands over{progress}")).map(|status| Switchover { from: Some(primary.to_owned()), ..status });
+        report(&format!("{primary} hands over{progress}")).map(|status| Switchover { from: Some(primary.to_owned()), ..status });
     (Some(Step::HandOver { pod: primary.to_owned(), to }), running)
 }
 
-/// The status after the agent of `primary` has declined the request `asked` for now, because of `blocker`.
-pub(super) fn postponed(database: &Database, asked: String, primary: String, blocker: &str, now: Timestamp) -> Switchover {
-    let since = waiting(database, &asked).and_then(|wait| wait.since.parse().ok()).unwrap_or(now);
+/// The status after the agent of `primary` has declined `request` for now, because of `blocker`.
+pub(super) fn postponed(database: &Database, request: String, primary: String, blocker: &str, now: Timestamp) -> Switchover {
+    let since = waiting(database, &request).and_then(|wait| wait.since.parse().ok()).unwrap_or(now);
     let waiting = Some(SwitchoverWait { primary, since: since.to_string(), blocker: blocker.to_owned() });
-    Switchover { asked, says: format!("waiting, writes continue: {blocker}"), waiting, from: None }
+    Switchover { asked: request, says: format!("waiting, writes continue: {blocker}"), waiting, from: None }
 }
 
-fn waiting<'a>(database: &'a Database, asked: &str) -> Option<&'a SwitchoverWait> {
-    database.status.as_ref()?.switchover.as_ref().filter(|known| known.asked == asked)?.waiting.as_ref()
+fn waiting<'a>(database: &'a Database, request: &str) -> Option<&'a SwitchoverWait> {
+    database.status.as_ref()?.switchover.as_ref().filter(|stored| stored.asked == request)?.waiting.as_ref()
 }
 
 /// Removing the annotation cancels a switchover that waits.
@@ -157,20 +157,20 @@ mod tests {
     }
 
     #[test]
-    fn each_wish_counts_once_and_one_that_cannot_be_says_why() {
-        let (seen, mut database) = (with_primary(0), shop());
-        let ask = |database: &mut Database, wish: &str| {
-            database.metadata.annotations = Some([(SWITCHOVER.to_owned(), wish.to_owned())].into());
-            step(database, &seen, START)
+    fn each_request_runs_once_and_an_invalid_one_gives_the_reason() {
+        let (observed, mut database) = (with_primary(0), shop());
+        let submit = |database: &mut Database, value: &str| {
+            database.metadata.annotations = Some([(SWITCHOVER.to_owned(), value.to_owned())].into());
+            step(database, &observed, START)
         };
-        assert_eq!(ask(&mut database, "shop-1").0, None, "a manifest that is applied anew is no wish");
+        assert_eq!(submit(&mut database, "shop-1").0, None, "a manifest that is applied anew is no wish");
         database.status = Some(DatabaseStatus::default());
-        let (hand_over, noted) = ask(&mut database, "shop-1/2");
-        assert_eq!(hand_over, Some(Step::HandOver { pod: "shop-0".to_owned(), to: Some("shop-1".to_owned()) }));
-        assert_eq!(ask(&mut database, "any").0, Some(Step::HandOver { pod: "shop-0".to_owned(), to: None }));
-        assert!(ask(&mut database, "shop-7").1.is_some_and(|noted| noted.says.contains("no member 'shop-7'")));
-        database.status = Some(DatabaseStatus { switchover: noted, ..DatabaseStatus::default() });
-        assert_eq!(ask(&mut database, "shop-1/2").0, None);
-        assert_eq!(step(&database, &with_primary(1), START).1.map(|noted| noted.says), Some("shop-1 is primary".to_owned()));
+        let (planned, status) = submit(&mut database, "shop-1/2");
+        assert_eq!(planned, Some(Step::HandOver { pod: "shop-0".to_owned(), to: Some("shop-1".to_owned()) }));
+        assert_eq!(submit(&mut database, "any").0, Some(Step::HandOver { pod: "shop-0".to_owned(), to: None }));
+        assert!(submit(&mut database, "shop-7").1.is_some_and(|status| status.says.contains("no member 'shop-7'")));
+        database.status = Some(DatabaseStatus { switchover: status, ..DatabaseStatus::default() });
+        assert_eq!(submit(&mut database, "shop-1/2").0, None);
+        assert_eq!(step(&database, &with_primary(1), START).1.map(|status| status.says), Some("shop-1 is primary".to_owned()));
     }
 }

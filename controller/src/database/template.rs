@@ -1,67 +1,67 @@
-//! The objects of one database, as the chart `regent-database` makes them: account, network policy, StatefulSet. Regent's webhook and the
-//! controller of clusters do the rest, as for any StatefulSet.
+//! Renders the ServiceAccount, NetworkPolicy and StatefulSet of a database, like the chart `regent-database`. The webhook and the
+//! cluster controller do the rest, as for any StatefulSet.
 
 use regent_core::pod_env;
 use serde_json::{Map, Value, json};
 
 use super::backup::volumes;
-use super::connection::{Account, print};
+use super::connection::{Account, fingerprint};
 use super::kind::{Database, DatabaseSpec, Durability, Engine};
-use super::restore::origin::Place;
+use super::restore::origin::SourceLocation;
 use super::service_account;
-use super::tune::{Had, Tuned};
+use super::tune::{CurrentTuning, Tuned};
 use crate::cluster::objects::{Kind, Object};
+pub use crate::compat::database_template::*;
 use crate::inject::PREFER_OWN;
 use crate::names;
 
 /// Annotation: the settings of the cluster, as JSON.
 const SETTINGS: &str = "regent.dev/settings";
-/// Who made an object that belongs to a [`Database`].
-pub const MAKER: &str = "regent-databases";
-/// Annotation: prints of all objects, and of the pods alone. They are written only when one of them would be another.
-pub const MADE_OF: &str = "regent.dev/made-of";
-/// Annotation of the StatefulSet: how many pods it has while it runs.
+/// The `managed-by` label of the objects that belong to a [`Database`].
+pub const MANAGER: &str = "regent-databases";
+/// Annotation: `<hash of all objects>/<hash of the pod template>`. The objects are written only when it changes.
+pub const SPEC_HASH: &str = "regent.dev/made-of";
+/// StatefulSet annotation: the number of pods while the database runs.
 pub const MEMBERS: &str = "regent.dev/members";
-/// Volume with the scripts of the first start.
+/// The volume with the initialization scripts.
 pub const SCHEMA: &str = "first-schema";
-/// Variables of the server's container that the agent reads: accounts that it makes beside the application's.
+/// Environment variables of the server container that name the extra accounts that the agent creates.
 pub const OWNER: &str = pod_env::APP_OWNER;
 const READER: &str = pod_env::APP_READER;
-/// Key of the script by which older databases got their account that only reads.
+/// The Secret key of the script that created the read-only account of older databases.
 const READER_SCRIPT: &str = "accounts.sql";
 pub(super) const INSTANCE: &str = "app.kubernetes.io/instance";
 
-/// How the accounts beside the application's come into the first database. It stays as the StatefulSet had it at first: pods would be
-/// replaced for nothing.
+/// How the owner and read-only accounts are created at bootstrap. It never changes, as that would replace pods needlessly.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Others {
-    /// Not at all: it had data before, or comes from a backup.
+pub enum ExtraAccounts {
+    /// Not created: the database has existing data or is restored from a backup.
     #[default]
     None,
-    /// By a script, and there is no owner apart from the application.
+    /// An init script creates the read-only account. There is no separate owner.
     Script,
-    /// The agent makes them.
+    /// The agent creates them.
     Agent,
 }
 
-/// What the objects are made of beside the [`Database`] itself.
+/// The rendering inputs other than the [`Database`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Shape {
+pub struct RenderInput {
     /// Tag of the servers' image.
     pub version: String,
-    /// What an existing StatefulSet says of its volumes: it cannot be told anything else, so volumes that exist are grown one by one.
+    /// The size in the StatefulSet's claim template. It is immutable, so existing volumes are expanded one by one.
     pub storage: String,
-    /// How many pods there are while it runs.
+    /// The number of pods while the database runs.
     pub members: i32,
-    /// How the accounts beside the application's come into the first database.
-    pub others: Others,
-    /// What the first member begins with, where it is not the store that the Database names.
-    pub from: Option<Place>,
-    /// The image of an older PostgreSQL whose programs serve data that are not upgraded yet.
+    /// How the extra accounts are created.
+    pub others: ExtraAccounts,
+    /// The source of the bootstrap data, unless the Database names a repository itself.
+    pub from: Option<SourceLocation>,
+    /// The image of the previous PostgreSQL version, whose binaries serve data that is not yet upgraded.
     pub older: Option<String>,
-    /// What servers have that there are.
-    pub had: Option<Had>,
-    /// Agents have a user of their own.
+    /// The CPU and parameters of the existing servers.
+    pub had: Option<CurrentTuning>,
+    /// Agents run as a separate user.
     pub own_user: bool,
     /// The ServiceAccount outlives the Database, because the disposal CronJob may need its cloud identity.
     pub keeps_account: bool,
@@ -71,20 +71,20 @@ pub struct Shape {
 
 /// All objects of one database.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Made {
+pub struct Rendered {
     objects: Vec<Object>,
-    /// See [`MADE_OF`].
+    /// The value of the [`SPEC_HASH`] annotation.
     pub of: String,
 }
 
-/// Whether pods that were made of `before` are as those that are made of `now`. Of an older controller's nobody knows.
+/// Whether two spec hashes have the same pod template. False for the format of older controllers.
 #[must_use]
 pub fn same_pods(before: &str, now: &str) -> bool {
-    let pods = |made_of: &str| made_of.split_once('/').map(|(_, pods)| pods.to_owned());
-    pods(before).is_some_and(|before| Some(before) == pods(now))
+    let pod_hash = |hash: &str| hash.split_once('/').map(|(_, pod_hash)| pod_hash.to_owned());
+    pod_hash(before).is_some_and(|before| Some(before) == pod_hash(now))
 }
 
-fn objects(database: &Database, shape: &Shape) -> Vec<Object> {
+fn objects(database: &Database, shape: &RenderInput) -> Vec<Object> {
     let name = database.metadata.name.as_deref().unwrap_or_default();
     let object = |kind: Kind, mut body: Value| {
         body["apiVersion"] = json!(kind.api_version());
@@ -98,8 +98,8 @@ fn objects(database: &Database, shape: &Shape) -> Vec<Object> {
     }
     let mut objects = vec![
         if shape.keeps_account { account.orphan() } else { account },
-        object(Kind::NetworkPolicy, json!({ "spec": reach(name, &database.spec, shape.has_witness) })),
-        object(Kind::StatefulSet, json!({ "spec": set(name, database, shape) })),
+        object(Kind::NetworkPolicy, json!({ "spec": network_policy(name, &database.spec, shape.has_witness) })),
+        object(Kind::StatefulSet, json!({ "spec": set_spec(name, database, shape) })),
     ];
     for set in objects.iter_mut().filter(|object| object.kind == Kind::StatefulSet) {
         set.body["metadata"]["annotations"] = json!({ MEMBERS: shape.members.to_string() });
@@ -109,11 +109,11 @@ fn objects(database: &Database, shape: &Shape) -> Vec<Object> {
 
 pub(super) fn metadata(database: &Database, name: &str) -> Value {
     let mut labels = labels(name, database.spec.engine);
-    labels[names::MANAGED_BY] = json!(MAKER);
+    labels[names::MANAGED_BY] = json!(MANAGER);
     json!({ "name": name, "namespace": database.metadata.namespace, "labels": labels, "ownerReferences": [owner(database)] })
 }
 
-/// The reference by which what is made goes with `database`.
+/// The owner reference that deletes an object together with `database`.
 #[must_use]
 pub fn owner(database: &Database) -> Value {
     json!({
@@ -126,13 +126,13 @@ fn labels(name: &str, engine: Engine) -> Value {
     json!({ "app.kubernetes.io/name": engine.as_str(), INSTANCE: name, "app.kubernetes.io/component": "database" })
 }
 
-/// By a label that only Regent's pods have: others may belong to an instance of this name.
+/// Includes Regent's cluster label, because unrelated pods may have the same instance label.
 pub(super) fn selector(name: &str) -> Value {
     json!({ "matchLabels": { names::CLUSTER: name, INSTANCE: name } })
 }
 
-/// Members reach each other, pods of the namespace the database; health and metrics are for everybody, changes need the token.
-fn reach(name: &str, spec: &DatabaseSpec, has_witness: bool) -> Value {
+/// Members reach each other, and the namespace's pods reach the database. The API port is open to all, but changes need the token.
+fn network_policy(name: &str, spec: &DatabaseSpec, has_witness: bool) -> Value {
     let members = if has_witness { json!({ "matchLabels": { names::CLUSTER: name } }) } else { selector(name) };
     let port = |number: u16| json!({ "protocol": "TCP", "port": number });
     json!({
@@ -159,25 +159,25 @@ pub(super) fn claim(storage: &str, class: Option<&String>) -> Value {
 }
 
 /// The members' pod template, with `spec.pod` merged into it.
-pub(super) fn pod(database: &Database, shape: &Shape) -> Value {
+pub(super) fn pod(database: &Database, shape: &RenderInput) -> Value {
     let mut template = template(super::plan::name(database), database, shape);
-    service_account::mark(&database.spec, &mut template["metadata"]);
-    if let Some(own) = &database.spec.pod {
-        json_patch::merge(&mut template, own);
+    service_account::annotate_pod(&database.spec, &mut template["metadata"]);
+    if let Some(existing) = &database.spec.pod {
+        json_patch::merge(&mut template, existing);
         keep_durability(&mut template, &database.spec);
     }
     // Afterwards, because a merge replaces the whole list.
     if let Some(all) = template.pointer_mut("/spec/volumes").and_then(Value::as_array_mut) {
-        let from = named(database).or_else(|| shape.from.clone()).and_then(|from| from.claim);
+        let from = spec_source(database).or_else(|| shape.from.clone()).and_then(|from| from.claim);
         let mut added = volumes::of_pod(database, from.as_ref());
         let claim = |volume: &Value| volume.pointer("/persistentVolumeClaim/claimName").cloned();
-        added.retain(|new| claim(new).is_none() || all.iter().all(|own| claim(own) != claim(new)));
+        added.retain(|new| claim(new).is_none() || all.iter().all(|existing| claim(existing) != claim(new)));
         all.extend(added);
     }
     template
 }
 
-fn set(name: &str, database: &Database, shape: &Shape) -> Value {
+fn set_spec(name: &str, database: &Database, shape: &RenderInput) -> Value {
     let spec = &database.spec;
     let (claim, template) = (claim(&shape.storage, spec.storage_class.as_ref()), pod(database, shape));
     json!({
@@ -194,12 +194,12 @@ fn set(name: &str, database: &Database, shape: &Shape) -> Value {
     })
 }
 
-/// People's own settings of the cluster replace the whole annotation.
+/// Restores `durability`, because cluster settings in `spec.pod` replace the whole annotation.
 fn keep_durability(template: &mut Value, spec: &DatabaseSpec) {
     let annotations = template.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
     let Some(annotations) = annotations.filter(|_| spec.durability != Durability::default()) else { return };
     let text = annotations.get(SETTINGS).and_then(Value::as_str).unwrap_or("{}");
-    // What cannot be read is refused by the webhook.
+    // The webhook rejects invalid JSON.
     let Ok(mut settings) = serde_json::from_str::<Map<String, Value>>(text) else { return };
     let wanted = json!(spec.durability.as_str());
     if settings.insert("durability".to_owned(), wanted.clone()) != Some(wanted) {
@@ -207,37 +207,37 @@ fn keep_durability(template: &mut Value, spec: &DatabaseSpec) {
     }
 }
 
-fn template(name: &str, database: &Database, shape: &Shape) -> Value {
-    let Shape { version, others, .. } = shape;
+fn template(name: &str, database: &Database, shape: &RenderInput) -> Value {
+    let RenderInput { version, others, .. } = shape;
     let spec = &database.spec;
     let mut labels = labels(name, spec.engine);
     labels[names::INJECT] = json!(names::ENABLED);
     labels[names::CLUSTER] = json!(name);
-    // A mesh takes the pod's traffic before its proxy runs, and a member could not start.
+    // A service mesh redirects traffic before its proxy runs, so the member could not start.
     labels["sidecar.istio.io/inject"] = json!("false");
     let mut volumes = vec![json!({ "name": "tmp", "emptyDir": {} })];
     let mut mounts =
-        vec![json!({ "name": "data", "mountPath": folder(spec.engine) }), json!({ "name": "tmp", "mountPath": "/tmp" })];
+        vec![json!({ "name": "data", "mountPath": data_dir(spec.engine) }), json!({ "name": "tmp", "mountPath": "/tmp" })];
     if spec.engine == Engine::Postgres {
         // Parallel queries share memory here, and a container has 64 MiB of it.
         volumes.push(json!({ "name": "shm", "emptyDir": { "medium": "Memory" } }));
         mounts.push(json!({ "name": "shm", "mountPath": "/dev/shm" }));
     }
-    let mut first: Vec<Value> = Vec::new();
-    if *others == Others::Script {
+    let mut scripts: Vec<Value> = Vec::new();
+    if *others == ExtraAccounts::Script {
         // Before the schema, whose scripts may grant it more.
         let items = json!([{ "key": READER_SCRIPT, "path": "00-regent-accounts.sql" }]);
-        first.push(json!({ "secret": { "name": Account::Reader.secret(name), "items": items, "optional": true } }));
+        scripts.push(json!({ "secret": { "name": Account::Reader.secret(name), "items": items, "optional": true } }));
     }
-    first.extend(spec.first_schema.iter().map(|schema| json!({ "configMap": { "name": schema } })));
-    if !first.is_empty() {
-        volumes.push(json!({ "name": SCHEMA, "projected": { "sources": first, "defaultMode": 0o555 } }));
+    scripts.extend(spec.first_schema.iter().map(|schema| json!({ "configMap": { "name": schema } })));
+    if !scripts.is_empty() {
+        volumes.push(json!({ "name": SCHEMA, "projected": { "sources": scripts, "defaultMode": 0o555 } }));
         mounts.push(json!({ "name": SCHEMA, "mountPath": "/docker-entrypoint-initdb.d", "readOnly": true }));
     }
     json!({
         "metadata": { "labels": labels, "annotations": annotations(database, shape) },
         "spec": {
-            // Regent's webhook takes it away: a pod that it did not see waits, instead of running without an agent.
+            // The webhook removes the gate, so a pod that it missed waits instead of running without an agent.
             "schedulingGates": [{ "name": names::GATE }],
             "serviceAccountName": name,
             "automountServiceAccountToken": false,
@@ -252,7 +252,7 @@ fn template(name: &str, database: &Database, shape: &Shape) -> Value {
             "containers": [{
                 "name": "database",
                 "image": format!("{}:{version}", image(spec)),
-                "env": variables(name, spec.engine, *others),
+                "env": env_vars(name, spec.engine, *others),
                 "ports": [{ "name": "db", "containerPort": spec.engine.port() }],
                 "securityContext": { "allowPrivilegeEscalation": false, "capabilities": { "drop": ["ALL"] } },
                 "resources": { "requests": { "cpu": spec.cpu, "memory": spec.memory }, "limits": { "memory": spec.memory } },
@@ -263,34 +263,34 @@ fn template(name: &str, database: &Database, shape: &Shape) -> Value {
     })
 }
 
-fn annotations(database: &Database, Shape { storage, from, older, had, own_user, .. }: &Shape) -> Value {
+fn annotations(database: &Database, RenderInput { storage, from, older, had, own_user, .. }: &RenderInput) -> Value {
     let spec = &database.spec;
     let mut all = Map::new();
-    let mut say = |name: &str, value: Option<&str>| {
+    let mut add = |name: &str, value: Option<&str>| {
         if let Some(value) = value {
             all.insert(format!("regent.dev/{name}"), json!(value));
         }
     };
-    say("engine", Some(spec.engine.as_str()));
-    say("container", Some("database"));
-    say("older-image", older.as_deref());
-    say("agent-user", own_user.then_some(PREFER_OWN));
-    say("settings", Some(&json!({ "durability": spec.durability.as_str() }).to_string()));
-    say("server-settings", Some(&json!(Tuned::of(spec, storage, had.as_ref()).values).to_string()));
-    say("notifications", (!spec.notifications.is_empty()).then(|| json!(spec.notifications).to_string()).as_deref());
-    say("performance", spec.performance.then_some("true"));
-    if let Some(backup) = database.saves() {
-        say("backup-store", Some(&backup.store));
-        say("backup-secret", backup.secret.as_deref());
-        say("backup-key-secret", backup.key_secret.as_deref());
-        say("backup-at", backup.at.as_deref());
-        say("backup-drill-at", backup.drill_at.as_deref());
-        say("backup-scrub-at", backup.scrub_at.as_deref());
-        say("backup-dump-at", backup.dump_at.as_deref());
-        say("backup-keep", backup.keep.as_deref());
-        say("backup-method", backup.method.as_deref());
-        say("backup-cpu", backup.cpu.as_deref());
-        say("backup-memory", backup.memory.as_deref());
+    add("engine", Some(spec.engine.as_str()));
+    add("container", Some("database"));
+    add("older-image", older.as_deref());
+    add("agent-user", own_user.then_some(PREFER_OWN));
+    add("settings", Some(&json!({ "durability": spec.durability.as_str() }).to_string()));
+    add("server-settings", Some(&json!(Tuned::of(spec, storage, had.as_ref()).values).to_string()));
+    add("notifications", (!spec.notifications.is_empty()).then(|| json!(spec.notifications).to_string()).as_deref());
+    add("performance", spec.performance.then_some("true"));
+    if let Some(backup) = database.backup_config() {
+        add("backup-store", Some(&backup.store));
+        add("backup-secret", backup.secret.as_deref());
+        add("backup-key-secret", backup.key_secret.as_deref());
+        add("backup-at", backup.at.as_deref());
+        add("backup-drill-at", backup.drill_at.as_deref());
+        add("backup-scrub-at", backup.scrub_at.as_deref());
+        add("backup-dump-at", backup.dump_at.as_deref());
+        add("backup-keep", backup.keep.as_deref());
+        add("backup-method", backup.method.as_deref());
+        add("backup-cpu", backup.cpu.as_deref());
+        add("backup-memory", backup.memory.as_deref());
         for (name, number) in [
             ("backup-full-every-days", backup.full_every_days),
             ("backup-threads", backup.threads),
@@ -298,23 +298,23 @@ fn annotations(database: &Database, Shape { storage, from, older, had, own_user,
             ("backup-scrub-rate-mb", backup.scrub_rate_mb),
             ("backup-replay-cache-mb", backup.replay_cache_mb),
         ] {
-            say(name, number.map(|number| number.to_string()).as_deref());
+            add(name, number.map(|number| number.to_string()).as_deref());
         }
     }
-    if let Some(from) = named(database).as_ref().or(from.as_ref()) {
-        say("from", Some(&from.store));
-        say("from-secret", from.secret.as_deref());
-        say("from-key-secret", from.key_secret.as_deref());
+    if let Some(from) = spec_source(database).as_ref().or(from.as_ref()) {
+        add("from", Some(&from.store));
+        add("from-secret", from.secret.as_deref());
+        add("from-key-secret", from.key_secret.as_deref());
     }
     all.insert("linkerd.io/inject".to_owned(), json!("disabled"));
     all.insert(names::EVICTABLE.to_owned(), json!("tmp"));
     Value::Object(all)
 }
 
-/// The store that the database itself names to begin with.
-fn named(database: &Database) -> Option<Place> {
+/// The source repository in `spec.from`, if any.
+fn spec_source(database: &Database) -> Option<SourceLocation> {
     let from = database.spec.from.as_ref()?;
-    Some(Place {
+    Some(SourceLocation {
         store: from.store.clone()?,
         secret: from.secret.clone(),
         key_secret: from.key_secret.clone(),
@@ -327,12 +327,12 @@ fn image(spec: &DatabaseSpec) -> String {
     spec.image.clone().unwrap_or_else(|| format!("docker.io/library/{}", spec.engine.as_str()))
 }
 
-fn folder(engine: Engine) -> &'static str {
+fn data_dir(engine: Engine) -> &'static str {
     if engine == Engine::Postgres { "/var/lib/postgresql/data" } else { "/var/lib/mysql" }
 }
 
-/// The application's account and database, as the official images name them. The password is Regent's.
-fn variables(name: &str, engine: Engine, others: Others) -> Value {
+/// The application's account and database, in the variables of the official images. Regent supplies the password.
+fn env_vars(name: &str, engine: Engine, accounts: ExtraAccounts) -> Value {
     let (prefix, database) = if engine == Engine::Postgres {
         ("POSTGRES", "DB")
     } else {
@@ -342,10 +342,10 @@ fn variables(name: &str, engine: Engine, others: Others) -> Value {
         json!({ "name": format!("{prefix}_USER"), "value": names::APPLICATION }),
         json!({ "name": format!("{prefix}_{database}"), "value": names::APPLICATION }),
     ];
-    if others == Others::Agent {
-        let more = [(OWNER, Account::Owner), (READER, Account::Reader)];
-        all.extend(more.into_iter().flat_map(|(variable, account)| {
-            // Read when the first database is made, and never again.
+    if accounts == ExtraAccounts::Agent {
+        let extra = [(OWNER, Account::Owner), (READER, Account::Reader)];
+        all.extend(extra.into_iter().flat_map(|(variable, account)| {
+            // Read only at bootstrap.
             let from = json!({ "secretKeyRef": { "name": account.secret(name), "key": "password", "optional": true } });
             [
                 json!({ "name": variable, "value": account.user() }),
@@ -356,25 +356,23 @@ fn variables(name: &str, engine: Engine, others: Others) -> Value {
     Value::Array(all)
 }
 
-// === impl Made ===
-
-impl Made {
-    /// They are compared by what they say, not by what was asked for: another version of this program may make others of the same.
+impl Rendered {
+    /// Hashes the objects rather than the spec, because another controller version may render the same spec differently.
     #[must_use]
-    pub fn new(database: &Database, shape: &Shape) -> Self {
+    pub fn new(database: &Database, shape: &RenderInput) -> Self {
         let objects = objects(database, shape);
         let bodies: Vec<&Value> = objects.iter().map(|object| &object.body).collect();
         let pods: Vec<&Value> = bodies.iter().map(|body| &body["spec"]["template"]).collect();
-        let of = format!("{}/{}", print(&json!(bodies).to_string()), print(&json!(pods).to_string()));
+        let of = format!("{}/{}", fingerprint(&json!(bodies).to_string()), fingerprint(&json!(pods).to_string()));
         Self { objects, of }
     }
 
-    /// To be applied. Pods below number `partition` stay as they are.
+    /// The objects to apply. Pods with an ordinal below `partition` are not updated.
     #[must_use]
     pub fn objects(&self, partition: i32) -> Vec<Object> {
         let mut objects = self.objects.clone();
         for object in &mut objects {
-            object.body["metadata"]["annotations"][MADE_OF] = json!(self.of);
+            object.body["metadata"]["annotations"][SPEC_HASH] = json!(self.of);
             if object.kind == Kind::StatefulSet {
                 object.body["spec"]["updateStrategy"]["rollingUpdate"]["partition"] = json!(partition);
             }
@@ -397,25 +395,24 @@ mod tests {
         database
     }
 
-    fn made(spec: Value, version: &str) -> Value {
-        let shape = Shape {
+    fn render_set(spec: Value, version: &str) -> Value {
+        let shape = RenderInput {
             version: version.to_owned(),
             storage: "10Gi".to_owned(),
             members: 3,
-            others: Others::Agent,
+            others: ExtraAccounts::Agent,
             own_user: true,
-            ..Shape::default()
+            ..RenderInput::default()
         };
-        Made::new(&database(spec), &shape).objects(0).pop().unwrap().body
+        Rendered::new(&database(spec), &shape).objects(0).pop().unwrap().body
     }
 
-    /// The webhook is the judge: it would refuse the pods otherwise.
     #[test]
-    fn what_three_lines_ask_for_is_taken_by_the_webhook_on_each_engine() {
+    fn webhook_accepts_a_minimal_spec_of_each_engine() {
         for (engine, version) in [("mysql", "9.7"), ("mariadb", "11.8"), ("postgres", "17")] {
             let backup = json!({ "store": "s3://b/p", "secret": "keys" });
             for spec in [json!({ "engine": engine }), json!({ "engine": engine, "backup": backup, "durability": "strict" })] {
-                let mut body = made(spec, version);
+                let mut body = render_set(spec, version);
                 body["metadata"]["uid"] = json!("u");
                 let set: StatefulSet = serde_json::from_value(body).unwrap();
                 let blueprint = Blueprint::of(&set, KNOWN).unwrap().expect("it asks for injection");
@@ -426,9 +423,9 @@ mod tests {
     }
 
     #[test]
-    fn what_people_lay_over_the_pod_counts_and_sleep_leaves_the_data() {
+    fn pod_overrides_are_merged_and_stopping_retains_the_volumes() {
         let pod = json!({ "spec": { "nodeSelector": { "disk": "fast" } }, "metadata": { "annotations": { "a": "b" } } });
-        let body = made(json!({ "engine": "postgres", "running": false, "pod": pod }), "17");
+        let body = render_set(json!({ "engine": "postgres", "running": false, "pod": pod }), "17");
         let template = &body["spec"]["template"];
         assert_eq!(template["spec"]["nodeSelector"]["disk"], "fast");
         assert_eq!(
@@ -441,16 +438,16 @@ mod tests {
         );
     }
     #[test]
-    fn what_they_are_made_of_tells_other_pods_from_other_objects() {
-        let of = |spec: Value, version: &str| {
+    fn spec_hash_distinguishes_pod_changes_from_other_changes() {
+        let hash = |spec: Value, version: &str| {
             let database = database(spec);
-            let shape = Shape { version: version.to_owned(), members: database.spec.members, ..Shape::default() };
-            Made::new(&database, &shape).of
+            let shape = RenderInput { version: version.to_owned(), members: database.spec.members, ..RenderInput::default() };
+            Rendered::new(&database, &shape).of
         };
-        let (one, more) = (json!({ "engine": "mysql" }), json!({ "engine": "mysql", "members": 5, "protected": false }));
-        let first = of(one.clone(), "8.4");
-        assert_eq!(of(json!({ "engine": "mysql", "protected": false }), "8.4"), first, "nothing of it is in them");
-        assert!(first != of(more.clone(), "8.4") && same_pods(&first, &of(more, "8.4")));
-        assert!(!same_pods(&first, &of(one, "9.7")) && !same_pods("generation 4 by 0.1.0", &first));
+        let (base, scaled) = (json!({ "engine": "mysql" }), json!({ "engine": "mysql", "members": 5, "protected": false }));
+        let first = hash(base.clone(), "8.4");
+        assert_eq!(hash(json!({ "engine": "mysql", "protected": false }), "8.4"), first, "nothing of it is in them");
+        assert!(first != hash(scaled.clone(), "8.4") && same_pods(&first, &hash(scaled, "8.4")));
+        assert!(!same_pods(&first, &hash(base, "9.7")) && !same_pods("generation 4 by 0.1.0", &first));
     }
 }

@@ -12,80 +12,77 @@ use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use kube::{Client, ResourceExt};
 
-use super::apply::{LookError, see_to};
+use super::apply::{ReconcileError, reconcile};
 use super::backup::{Backup, snapshot_disposal};
 use super::defaults::Defaults;
 use super::kind::Database;
-use super::metrics::Figures;
-use super::template::MAKER;
+use super::metrics::DatabaseMetrics;
+use super::template::MANAGER;
 use crate::client::{Clients, find};
-use crate::health::Pulse;
+use crate::health::Heartbeat;
 use crate::names;
 
-/// Databases that are looked at at the same time.
-const AT_ONCE: u16 = 8;
-/// Pause after a look that failed.
-const AGAIN: Duration = Duration::from_secs(10);
+const CONCURRENCY: u16 = 8;
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// What every look needs.
 struct ReconcileContext {
     client: Client,
     agent_port: u16,
     defaults: Defaults,
-    figures: Arc<Figures>,
-    pulse: Arc<Pulse>,
+    metrics: Arc<DatabaseMetrics>,
+    heartbeat: Arc<Heartbeat>,
 }
 
-/// Sees to the databases of these namespaces, or of all; does not end by itself.
+/// Reconciles the databases of `namespaces`, or of all namespaces if it is empty. Never returns.
 pub async fn run(
     clients: Clients,
     namespaces: &[String],
     agent_port: u16,
     defaults: Defaults,
-    figures: Arc<Figures>,
-    pulse: Arc<Pulse>,
+    metrics: Arc<DatabaseMetrics>,
+    heartbeat: Arc<Heartbeat>,
 ) {
-    let eyes = Arc::new(ReconcileContext { client: clients.acting, agent_port, defaults, figures, pulse });
+    let context = Arc::new(ReconcileContext { client: clients.acting, agent_port, defaults, metrics, heartbeat });
     let scopes: Vec<Option<&String>> = if namespaces.is_empty() { vec![None] } else { namespaces.iter().map(Some).collect() };
-    join_all(scopes.into_iter().map(|namespace| within(clients.watching.clone(), namespace, Arc::clone(&eyes)))).await;
+    join_all(scopes.into_iter().map(|namespace| run_in(clients.watching.clone(), namespace, Arc::clone(&context)))).await;
 }
 
-async fn within(watching: Client, namespace: Option<&String>, eyes: Arc<ReconcileContext>) {
+async fn run_in(client: Client, namespace: Option<&String>, context: Arc<ReconcileContext>) {
     let (databases, sets, backups): (Api<Database>, Api<StatefulSet>, Api<Backup>) = match namespace {
         Some(namespace) => (
-            Api::namespaced(watching.clone(), namespace),
-            Api::namespaced(watching.clone(), namespace),
-            Api::namespaced(watching, namespace),
+            Api::namespaced(client.clone(), namespace),
+            Api::namespaced(client.clone(), namespace),
+            Api::namespaced(client, namespace),
         ),
-        None => (Api::all(watching.clone()), Api::all(watching.clone()), Api::all(watching)),
+        None => (Api::all(client.clone()), Api::all(client.clone()), Api::all(client)),
     };
-    let of = |backup: Backup| Some(ObjectRef::new(&backup.spec.database).within(&backup.namespace()?));
-    let ours = watcher::Config::default().labels(&format!("{}={MAKER}", names::MANAGED_BY));
+    let database_of = |backup: Backup| Some(ObjectRef::new(&backup.spec.database).within(&backup.namespace()?));
+    let managed = watcher::Config::default().labels(&format!("{}={MANAGER}", names::MANAGED_BY));
     let controller = Controller::new(databases, watcher::Config::default())
-        .with_config(Config::default().concurrency(AT_ONCE))
-        .owns(sets, ours)
-        .watches(backups, watcher::Config::default(), of);
-    let disposals = Box::pin(snapshot_disposal::run(eyes.client.clone(), namespace));
-    let looks = controller.run(look, failed, eyes);
+        .with_config(Config::default().concurrency(CONCURRENCY))
+        .owns(sets, managed)
+        .watches(backups, watcher::Config::default(), database_of);
+    let disposals = Box::pin(snapshot_disposal::run(context.client.clone(), namespace));
+    let results = controller.run(on_change, on_error, context);
     tokio::select! {
-        () = looks.for_each(|_| std::future::ready(())) => {}
+        () = results.for_each(|_| std::future::ready(())) => {}
         () = disposals => {}
     }
 }
 
-async fn look(database: Arc<Database>, eyes: Arc<ReconcileContext>) -> Result<Action, LookError> {
-    eyes.pulse.beat();
-    eyes.figures.note(&database);
+async fn on_change(database: Arc<Database>, context: Arc<ReconcileContext>) -> Result<Action, ReconcileError> {
+    context.heartbeat.beat();
+    context.metrics.record(&database);
     // The cache may lack the last status that was written, and a plan from it would erase the ID of a restore.
-    let current = find::<Database>(&eyes.client, &database.namespace().unwrap_or_default(), &database.name_any()).await?;
-    // Its objects go with it.
+    let current = find::<Database>(&context.client, &database.namespace().unwrap_or_default(), &database.name_any()).await?;
+    // Kubernetes garbage-collects the objects of a deleted Database.
     let Some(database) = current.filter(|database| database.metadata.deletion_timestamp.is_none()) else {
         return Ok(Action::await_change());
     };
-    see_to(&eyes.client, &eyes.defaults.complete(&database), eyes.agent_port).await.map(Action::requeue)
+    reconcile(&context.client, &context.defaults.complete(&database), context.agent_port).await.map(Action::requeue)
 }
 
-fn failed(database: Arc<Database>, error: &LookError, _: Arc<ReconcileContext>) -> Action {
+fn on_error(database: Arc<Database>, error: &ReconcileError, _: Arc<ReconcileContext>) -> Action {
     tracing::warn!(%error, database = database.name_any(), namespace = database.namespace(), "a look failed");
-    Action::requeue(AGAIN)
+    Action::requeue(RETRY_DELAY)
 }

@@ -1,4 +1,4 @@
-//! When servers may be restarted: `Sun 02:00-05:00 Europe/Berlin`, `Sat,Sun 22:00-04:00`, `01:00-03:00`.
+//! The maintenance window for restarts: `Sun 02:00-05:00 Europe/Berlin`, `Sat,Sun 22:00-04:00`, `01:00-03:00`.
 
 use jiff::Timestamp;
 use jiff::civil::{Time, Weekday};
@@ -14,22 +14,19 @@ const DAYS: [(&str, Weekday); 7] = [
     ("Sun", Weekday::Sunday),
 ];
 
-/// Hours of some days.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Window {
-    /// On which it begins; all if there are none.
+    /// The days on which the window opens. Empty means every day.
     days: Vec<Weekday>,
     from: Time,
-    /// Of the next day where it is not later than `from`.
+    /// On the next day if it is not later than `from`.
     to: Time,
     zone: TimeZone,
 }
 
-// === impl Window ===
-
 impl Window {
-    /// `None` for a text that is no window, or names a place that is none.
-    pub(super) fn read(text: &str) -> Option<Self> {
+    /// `None` if the syntax or the time zone is invalid.
+    pub(super) fn parse(text: &str) -> Option<Self> {
         let mut words: Vec<&str> = text.split_whitespace().collect();
         let days = match words.first()?.starts_with(|c: char| c.is_ascii_alphabetic()) {
             true => words.remove(0).split(',').map(day).collect::<Option<Vec<_>>>()?,
@@ -48,11 +45,11 @@ impl Window {
     pub(super) fn is_open(&self, now: Timestamp) -> bool {
         let now = now.to_zoned(self.zone.clone());
         let (time, today) = (now.time(), now.weekday());
-        let on = |day: Weekday| self.days.is_empty() || self.days.contains(&day);
+        let opens_on = |day: Weekday| self.days.is_empty() || self.days.contains(&day);
         if self.from < self.to {
-            return on(today) && self.from <= time && time < self.to;
+            return opens_on(today) && self.from <= time && time < self.to;
         }
-        (on(today) && self.from <= time) || (on(today.previous()) && time < self.to)
+        (opens_on(today) && self.from <= time) || (opens_on(today.previous()) && time < self.to)
     }
 }
 
@@ -76,10 +73,10 @@ mod tests {
             ("Sat,Sun 22:00-04:00", "2026-01-03T03:59:00Z", false),
             ("01:00-03:00", "2026-01-05T02:00:00Z", true),
         ] {
-            assert_eq!(Window::read(text).unwrap().is_open(now.parse().unwrap()), open, "{text} {now}");
+            assert_eq!(Window::parse(text).unwrap().is_open(now.parse().unwrap()), open, "{text} {now}");
         }
-        for wrong in ["", "Sunday 02:00-05:00", "02:00", "02:00-25:00", "02:00-05:00 Atlantis", "02:00-05:00 UTC now"] {
-            assert_eq!(Window::read(wrong), None, "{wrong}");
+        for invalid in ["", "Sunday 02:00-05:00", "02:00", "02:00-25:00", "02:00-05:00 Atlantis", "02:00-05:00 UTC now"] {
+            assert_eq!(Window::parse(invalid), None, "{invalid}");
         }
     }
 }

@@ -8,17 +8,17 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::connection::print;
+use super::connection::fingerprint;
 use super::kind::Database;
-use super::observed::{ObservedState, Set};
-use super::plan::{Finding, Step, copies_of, name};
-use super::template::{self, MADE_OF, Shape};
+use super::observed::{ObservedSet, ObservedState};
+use super::plan::{Finding, Step, name, synced_pods};
+use super::template::{self, RenderInput, SPEC_HASH};
 use crate::cluster::members::{Member, View};
 use crate::cluster::objects::{Kind, Object};
 use crate::names;
 
 /// The annotations of the members that also apply to an agent without a server.
-const SHARED: [&str; 5] =
+const SHARED_ANNOTATIONS: [&str; 5] =
     ["regent.dev/engine", "regent.dev/settings", "regent.dev/notifications", "regent.dev/token-needs-tls", "linkerd.io/inject"];
 
 /// A member that votes and has no database.
@@ -49,44 +49,45 @@ fn one_gib() -> String {
 /// The witness's StatefulSet and pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObservedWitness {
-    made_of: String,
+    spec_hash: String,
     runs: bool,
     rolled_out: bool,
     /// Why its pod does not run.
-    trouble: Option<String>,
+    problem: Option<String>,
 }
 
 impl ObservedWitness {
-    pub(super) fn of(set: &StatefulSet, trouble: Option<String>) -> Self {
-        let Set { made_of, members, rolled_out, .. } = Set::of(set);
-        Self { made_of, runs: members > 0, rolled_out, trouble }
+    pub(super) fn of(set: &StatefulSet, problem: Option<String>) -> Self {
+        let ObservedSet { made_of: spec_hash, members, rolled_out, .. } = ObservedSet::of(set);
+        Self { spec_hash, runs: members > 0, rolled_out, problem }
     }
 }
 
 /// Plans the witness's next step. `members_change`: the members' StatefulSet is written in this round.
-pub(super) fn plan(database: &Database, seen: &ObservedState, members_change: bool) -> (Option<Step>, Finding) {
+pub(super) fn plan(database: &Database, observed: &ObservedState, members_change: bool) -> (Option<Step>, Finding) {
     let changing = |message: &str| Err(("Changing", message.to_owned()));
-    let runs = should_run(database, seen);
+    let runs = should_run(database, observed);
     let wanted = database.spec.witness.as_ref().map(|witness| stateful_set(database, witness));
-    let Some(found) = &seen.witness else {
+    let Some(found) = &observed.witness else {
         // Scheduled first, it could take one of only two nodes that fit a database.
         return match wanted.filter(|_| runs) {
-            Some(set) => ((seen.nodes.len() >= 2).then_some(Step::Apply(set)), changing("creating the witness")),
+            Some(set) => ((observed.nodes.len() >= 2).then_some(Step::Apply(set)), changing("creating the witness")),
             None => (None, Ok(())),
         };
     };
-    let outdated = wanted.filter(|set| runs && set.body["metadata"]["annotations"][MADE_OF] != found.made_of);
-    let members_are_steady = !members_change && seen.set.as_ref().is_some_and(|set| set.rolled_out) && copies(seen) >= 2;
+    let outdated = wanted.filter(|set| runs && set.body["metadata"]["annotations"][SPEC_HASH] != found.spec_hash);
+    let members_are_steady =
+        !members_change && observed.set.as_ref().is_some_and(|set| set.rolled_out) && synced_count(observed) >= 2;
     // Without a view, only a pod that is not ready is known to have no vote.
-    let is_out = seen.view.as_ref().map_or(!found.runs || !found.rolled_out, |_| !votes(seen));
+    let has_no_vote = observed.view.as_ref().map_or(!found.runs || !found.rolled_out, |_| !votes(observed));
     match outdated {
-        Some(set) if members_are_steady || is_out => (Some(Step::Apply(set)), changing("updating the witness")),
+        Some(set) if members_are_steady || has_no_vote => (Some(Step::Apply(set)), changing("updating the witness")),
         _ if runs != found.runs => {
             let step = Step::Scale { set: names::witness_set(name(database)), replicas: i32::from(runs) };
             (Some(step), changing(if runs { "starting the witness" } else { "stopping the witness" }))
         }
         Some(_) => (None, Err(("WaitsForCopies", "the witness is updated when both members have caught up".to_owned()))),
-        None if database.spec.running && database.spec.witness.is_none() && member(seen).is_some() => {
+        None if database.spec.running && database.spec.witness.is_none() && member(observed).is_some() => {
             (None, changing("the witness leaves when three members have caught up"))
         }
         None => (None, Ok(())),
@@ -94,36 +95,36 @@ pub(super) fn plan(database: &Database, seen: &ObservedState, members_change: bo
 }
 
 /// A witness that was removed from the spec keeps its vote until a third member has one.
-fn should_run(database: &Database, seen: &ObservedState) -> bool {
-    let is_needed = |view: &View| view.witness().is_some() && !view.outgrew_witness(database.spec.members);
-    let runs = seen.witness.as_ref().is_some_and(|found| found.runs);
-    database.spec.running && (database.spec.witness.is_some() || seen.view.as_ref().map_or(runs, is_needed))
+fn should_run(database: &Database, observed: &ObservedState) -> bool {
+    let is_needed = |view: &View| view.witness().is_some() && !view.can_drop_witness(database.spec.members);
+    let runs = observed.witness.as_ref().is_some_and(|found| found.runs);
+    database.spec.running && (database.spec.witness.is_some() || observed.view.as_ref().map_or(runs, is_needed))
 }
 
-fn copies(seen: &ObservedState) -> usize {
-    seen.view.as_ref().map_or(0, |view| copies_of(view).count())
+fn synced_count(observed: &ObservedState) -> usize {
+    observed.view.as_ref().map_or(0, |view| synced_pods(view).count())
 }
 
-fn member(seen: &ObservedState) -> Option<&Member> {
-    seen.view.as_ref()?.witness()
+fn member(observed: &ObservedState) -> Option<&Member> {
+    observed.view.as_ref()?.witness()
 }
 
-fn votes(seen: &ObservedState) -> bool {
-    member(seen).is_some_and(Member::votes)
+fn votes(observed: &ObservedState) -> bool {
+    member(observed).is_some_and(Member::votes)
 }
 
 /// The name of a witness that belongs to the cluster, but is down or about to restart.
-pub(super) fn absent(seen: &ObservedState) -> Option<&str> {
-    let is_steady = votes(seen) && seen.witness.as_ref().is_none_or(|found| found.rolled_out);
-    member(seen).filter(|_| !is_steady).map(|witness| witness.name.as_str())
+pub(super) fn absent(observed: &ObservedState) -> Option<&str> {
+    let is_steady = votes(observed) && observed.witness.as_ref().is_none_or(|found| found.rolled_out);
+    member(observed).filter(|_| !is_steady).map(|witness| witness.name.as_str())
 }
 
 /// Whether the witness that the spec asks for has its vote.
-pub(super) fn redundancy(database: &Database, seen: &ObservedState) -> Finding {
-    if database.spec.witness.is_none() || (votes(seen) && absent(seen).is_none()) {
+pub(super) fn redundancy(database: &Database, observed: &ObservedState) -> Finding {
+    if database.spec.witness.is_none() || (votes(observed) && absent(observed).is_none()) {
         return Ok(());
     }
-    let cause = seen.witness.as_ref().and_then(|found| found.trouble.clone());
+    let cause = observed.witness.as_ref().and_then(|found| found.problem.clone());
     let cause = cause.unwrap_or_else(|| format!("see kubectl logs {}-0", names::witness_set(name(database))));
     Err(("WitnessMissing", format!("the witness does not vote, so failover is not possible; it needs a third node: {cause}")))
 }
@@ -146,18 +147,18 @@ fn stateful_set(database: &Database, witness: &WitnessSpec) -> Object {
     });
     body["metadata"]["name"] = json!(name);
     body["metadata"]["labels"][names::WITNESS] = json!("true");
-    body["metadata"]["annotations"] = json!({ MADE_OF: print(&body.to_string()) });
+    body["metadata"]["annotations"] = json!({ SPEC_HASH: fingerprint(&body.to_string()) });
     Object { kind: Kind::StatefulSet, name, body }
 }
 
 fn pod(database: &Database, witness: &WitnessSpec) -> Value {
-    let mut members = template::pod(database, &Shape::default());
+    let mut members = template::pod(database, &RenderInput::default());
     let mut metadata = members["metadata"].take();
     // Without the instance label, the members' selector and spread constraint do not count it.
     let labels = json!({ names::WITNESS: "true", "app.kubernetes.io/component": "witness", template::INSTANCE: null });
     json_patch::merge(&mut metadata, &json!({ "labels": labels }));
     if let Some(annotations) = metadata["annotations"].as_object_mut() {
-        annotations.retain(|key, _| SHARED.contains(&key.as_str()));
+        annotations.retain(|key, _| SHARED_ANNOTATIONS.contains(&key.as_str()));
     }
     let mut spec = json!({
         "automountServiceAccountToken": false,

@@ -15,7 +15,7 @@ use crate::names::ClusterName;
 use crate::rest::problem::Problem;
 use crate::rest::upstream::{Kind, Upstream};
 
-const REVIEWS_AT_ONCE: usize = 16;
+const REVIEW_BATCH: usize = 16;
 const READS: [&str; 8] =
     ["/cluster", "/backups", "/restore", "/endpoints", "/notifications", "/performance", "/resources", "/logs"];
 const CHANGES: [&str; 6] = ["/switchover", "/pause", "/resume", "/backups", "/restore", "/notifications/test"];
@@ -45,7 +45,7 @@ pub(super) async fn identify(caller: &Upstream, namespace: &str, name: &str) -> 
 }
 
 /// The least role for a request to an agent. `None` if the console has no use for it.
-pub(super) fn needed(method: &Method, path: &str, take_over: bool) -> Option<Role> {
+pub(super) fn required_role(method: &Method, path: &str, take_over: bool) -> Option<Role> {
     match *method {
         Method::GET if READS.contains(&path) => Some(Role::to_read(path)),
         Method::POST if CHANGES.contains(&path) => Some(Role::to_change(path, take_over)),
@@ -54,11 +54,11 @@ pub(super) fn needed(method: &Method, path: &str, take_over: bool) -> Option<Rol
 }
 
 /// Where the caller may list databases. A tenant cannot list namespaces, so the gateway tries those that it knows of.
-pub(super) async fn namespaces(caller: &Upstream, own: &Client, watched: &[String]) -> Result<Value, Problem> {
+pub(super) async fn namespaces(caller: &Upstream, client: &Client, watched: &[String]) -> Result<Value, Problem> {
     let (user, all) = (caller.user().await?, caller.may("list", Kind::Database, "", "").await?);
     let mut known: BTreeSet<String> = watched.iter().cloned().collect();
     if watched.is_empty() {
-        let (api, everything) = (Api::<Database>::all(own.clone()), ListParams::default());
+        let (api, everything) = (Api::<Database>::all(client.clone()), ListParams::default());
         known.extend(call("list databases", api.list_metadata(&everything)).await?.iter().filter_map(|found| found.namespace()));
         known
             .extend(user.strip_prefix("system:serviceaccount:").and_then(|account| account.split(':').next()).map(str::to_owned));
@@ -67,7 +67,7 @@ pub(super) async fn namespaces(caller: &Upstream, own: &Client, watched: &[Strin
         return Ok(json!({ "all": watched.is_empty(), "namespaces": known }));
     }
     let (known, mut allowed) = (Vec::from_iter(known), Vec::new());
-    for batch in known.chunks(REVIEWS_AT_ONCE) {
+    for batch in known.chunks(REVIEW_BATCH) {
         let verdicts = try_join_all(batch.iter().map(|namespace| caller.may("list", Kind::Database, namespace, ""))).await?;
         allowed.extend(batch.iter().zip(verdicts).filter_map(|(namespace, may)| may.then_some(namespace)));
     }
@@ -80,10 +80,10 @@ mod tests {
 
     #[test]
     fn only_listed_paths_are_forwarded_and_no_change_is_for_viewers() {
-        assert!(CHANGES.iter().all(|path| needed(&Method::POST, path, false) > Some(Role::View)));
-        assert_eq!(needed(&Method::GET, "/logs", false), Some(Role::Admin));
+        assert!(CHANGES.iter().all(|path| required_role(&Method::POST, path, false) > Some(Role::View)));
+        assert_eq!(required_role(&Method::GET, "/logs", false), Some(Role::Admin));
         for (method, path) in [(Method::GET, "/logs/"), (Method::POST, "/journal"), (Method::DELETE, "/backups")] {
-            assert_eq!(needed(&method, path, false), None, "{method} {path}");
+            assert_eq!(required_role(&method, path, false), None, "{method} {path}");
         }
     }
 }

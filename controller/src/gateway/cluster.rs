@@ -20,8 +20,8 @@ use super::access;
 use crate::client::call;
 use crate::cluster::agents::{AgentError, CHANGE_TIMEOUT, with_serving};
 use crate::database::audit::now_ms;
-use crate::database::observe::Reach;
-use crate::database::template::MAKER;
+use crate::database::observe::AgentClient;
+use crate::database::template::MANAGER;
 use crate::http::{Reply, reply};
 use crate::names::{self, ClusterName};
 use crate::rest::problem::Problem;
@@ -36,7 +36,7 @@ pub(super) struct Cluster {
     name: ClusterName,
     /// The pods that should exist, so that a missing one shows as unreachable.
     pods: Vec<String>,
-    reach: Reach,
+    agents: AgentClient,
 }
 
 impl Cluster {
@@ -54,8 +54,8 @@ impl Cluster {
         )
         .await
         .map_err(|error| Problem::new(StatusCode::BAD_GATEWAY, &error.to_string(), "check the API server and watchNamespaces"))?;
-        // Rights to Database objects must not open a cluster that someone runs from a StatefulSet of their own.
-        let set = set.filter(|set| set.labels().get(names::MANAGED_BY).is_some_and(|manager| manager == MAKER));
+        // Permissions on Database objects must not give access to a cluster with a user-managed StatefulSet.
+        let set = set.filter(|set| set.labels().get(names::MANAGED_BY).is_some_and(|manager| manager == MANAGER));
         let mut pods: Vec<String> =
             (0..set.and_then(|set| set.spec?.replicas).unwrap_or(0)).map(|n| format!("{name}-{n}")).collect();
         if pods.is_empty() {
@@ -64,8 +64,8 @@ impl Cluster {
         let witness = format!("{}-0", names::witness_set(name.as_str()));
         pods.extend(found.iter().map(Pod::name_any).find(|pod| *pod == witness));
         let found: Vec<Pod> = found.into_iter().filter(|pod| pods.contains(&pod.name_any())).collect();
-        let reach = Reach::new(&found, names::API_PORT, record.as_ref(), secret.as_ref());
-        Ok(Arc::new(Self { namespace: namespace.to_owned(), name, pods, reach }))
+        let agents = AgentClient::new(&found, names::API_PORT, record.as_ref(), secret.as_ref());
+        Ok(Arc::new(Self { namespace: namespace.to_owned(), name, pods, agents }))
     }
 
     pub(super) fn members(&self) -> Value {
@@ -85,13 +85,13 @@ impl Cluster {
         body: &Value,
     ) -> Result<Reply, Problem> {
         let mut query = route::query(head.uri.query().unwrap_or_default());
-        let needed = access::needed(&head.method, path, query.contains_key("take_over")).ok_or_else(Problem::not_found)?;
-        if let Err(why) = caller.require(needed) {
+        let needed = access::required_role(&head.method, path, query.contains_key("take_over")).ok_or_else(Problem::not_found)?;
+        if let Err(reason) = caller.require(needed) {
             let address = query.get(CLIENT_ADDRESS).and_then(Value::as_str).unwrap_or_default();
-            self.record_refusal(caller, address, format!("{} {path}", head.method), &why).await;
+            self.record_refusal(caller, address, format!("{} {path}", head.method), &reason).await;
             return Err(Problem::new(
                 StatusCode::FORBIDDEN,
-                &why,
+                &reason,
                 "regent-edit gives the role operate, and regent-admin gives admin",
             ));
         }
@@ -101,7 +101,7 @@ impl Cluster {
         let path = format!("{path}?{}", form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish());
         let is_change = head.method != Method::GET;
         let request = Request { method: head.method.clone(), body: is_change.then_some(body), ..Request::get(&path) };
-        match self.reach.send(pod, request, if is_change { CHANGE_TIMEOUT } else { READ_TIMEOUT }).await {
+        match self.agents.send(pod, request, if is_change { CHANGE_TIMEOUT } else { READ_TIMEOUT }).await {
             Ok(answer) if is_status && let Ok(view) = answer.json() => {
                 Ok(reply(answer.status, "application/json", with_serving(view).to_string()))
             }
@@ -113,7 +113,7 @@ impl Cluster {
         }
     }
 
-    async fn record_refusal(&self, caller: &Identity, address: &str, action: String, why: &str) {
+    async fn record_refusal(&self, caller: &Identity, address: &str, action: String, reason: &str) {
         let request = regent_journal::Request {
             id: hex::encode(rand::random::<[u8; 8]>()),
             actor: Some(caller.name.clone()),
@@ -121,10 +121,10 @@ impl Cluster {
             action,
             parameters: String::new(),
             status: Some(StatusCode::FORBIDDEN.as_u16()),
-            error: why.to_owned(),
+            error: reason.to_owned(),
         };
-        if !self.reach.record(&Reported { at_ms: now_ms(), request }).await {
-            tracing::warn!(namespace = self.namespace, database = %self.name, why, "No member recorded a refused request");
+        if !self.agents.record(&Reported { at_ms: now_ms(), request }).await {
+            tracing::warn!(namespace = self.namespace, database = %self.name, reason, "No member recorded a refused request");
         }
     }
 
@@ -140,7 +140,7 @@ impl Cluster {
     }
 
     async fn page(&self, pod: &str, path: String) -> Result<Page, String> {
-        let reply = self.reach.send(pod, Request::get(&path), READ_TIMEOUT).await.map_err(|error| error.to_string())?;
+        let reply = self.agents.send(pod, Request::get(&path), READ_TIMEOUT).await.map_err(|error| error.to_string())?;
         match reply.status {
             StatusCode::OK => reply.json().map_err(|error| format!("invalid journal: {error}")),
             StatusCode::NOT_FOUND => Err(format!("the agent of {pod} has no journal: upgrade it")),

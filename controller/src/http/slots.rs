@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use regent_connlimit::{Limiter, Limits, Slot, Yields};
+use regent_connlimit::{Eviction, Limiter, Limits, Slot};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 const CONNECTIONS_MAX: usize = 512;
@@ -33,12 +33,12 @@ pub(super) struct Protection {
 impl Slots {
     pub(super) fn new() -> Self {
         // Behind an Ingress, all clients have one address.
-        let limiter = Limiter::new(Limits { all: CONNECTIONS_MAX, each: CONNECTIONS_MAX, yields: Yields::Oldest });
+        let limiter = Limiter::new(Limits { all: CONNECTIONS_MAX, each: CONNECTIONS_MAX, yields: Eviction::Oldest });
         Self { limiter, protections: Arc::new(Semaphore::new(CONNECTIONS_MAX / 2)) }
     }
 
     pub(super) fn admit(&self, address: IpAddr) -> Option<Arc<Client>> {
-        Some(Arc::new(Client { address, slot: self.limiter.enter(address)?, protections: Arc::clone(&self.protections) }))
+        Some(Arc::new(Client { address, slot: self.limiter.acquire(address)?, protections: Arc::clone(&self.protections) }))
     }
 }
 
@@ -46,16 +46,16 @@ impl Client {
     /// A request that gets no protection is still served, and its connection is the last of its address to be evicted.
     pub(super) fn begin_request(self: &Arc<Self>) -> Option<Protection> {
         let Ok(permit) = Arc::clone(&self.protections).try_acquire_owned() else {
-            self.slot.rest();
+            self.slot.set_idle();
             return None;
         };
-        self.slot.stay();
+        self.slot.set_active();
         Some(Protection { client: Arc::clone(self), _permit: permit })
     }
 }
 
 impl Drop for Protection {
     fn drop(&mut self) {
-        self.client.slot.rest();
+        self.client.slot.set_idle();
     }
 }

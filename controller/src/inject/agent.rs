@@ -1,4 +1,4 @@
-//! The parts that are added: containers, volumes, security contexts, as the API server wants them.
+//! Builds the JSON of the injected containers, volumes and security contexts.
 
 use regent_core::{EngineKind, pod_env};
 use regent_journal::watch::BackupPlan;
@@ -8,54 +8,54 @@ use super::adoption::Adoption;
 use super::facts::Facts;
 use super::options::Options;
 use super::user::AgentUser;
-use super::{move_in, notifications, rules};
+use super::{client_rules, migration, notifications};
 use crate::names::{self, ClusterName};
 
 /// The agent's container.
 pub(crate) const AGENT: &str = "regent-agent";
 /// The container that copies the binary.
 pub(crate) const INSTALL: &str = "regent-install";
-/// The container that makes the agent's folder before a sidecar of people's sees it.
-pub(crate) const FOLDER: &str = "regent-folder";
-/// The container by which the agent's folder changes its owner.
-pub(crate) const HOME: &str = "regent-home";
+/// The container that creates the agent's directory before a user's sidecar mounts the volume.
+pub(crate) const MKDIR: &str = "regent-folder";
+/// The container that changes the owner of the agent's directory.
+pub(crate) const CHOWN: &str = "regent-home";
 /// Volume with the binary.
 pub(crate) const BIN: &str = "regent-bin";
 /// Volume with the server's sockets.
 pub(crate) const RUN: &str = "regent-run";
-/// Volume with the supervisor's: whoever sees it may pass for the agent.
-pub(crate) const DOOR: &str = "regent-door";
+/// Volume with the supervisor's socket. A container that mounts it could impersonate the agent.
+pub(crate) const CONTROL: &str = "regent-door";
 /// Volume with the cluster's Secret.
 pub(crate) const SECRET: &str = "regent-secret";
 /// Volume with the token for the API server.
 pub(crate) const TOKEN: &str = "regent-token";
-/// Volume with a name for the user of the database, where its image has none.
+/// Volume with `passwd` and `group` entries for the database's user, if the image has none.
 pub(crate) const PASSWD: &str = "regent-passwd";
-/// A volume of the user's for the Raft log; else a directory of the data volume is taken.
+/// An optional user-provided volume for the Raft log, which otherwise is in a directory of the data volume.
 pub(crate) const RAFT: &str = "regent-raft";
 /// Annotations that become the files of [`PASSWD`].
 const PASSWD_LINE: &str = "regent.dev/passwd";
 const GROUP_LINE: &str = "regent.dev/group";
 
-const DOOR_DIR: &str = "/run/regent-door";
+const CONTROL_DIR: &str = "/run/regent-door";
 const SOCKET: &str = "/run/regent-door/supervisor.sock";
 const RUN_DIR: &str = "/run/regent/db";
 pub(crate) const STATE_DIR: &str = "/var/lib/regent";
-/// In the agent's folder: what the archive's container sees of it.
+/// The only subdirectory of the agent's directory that the archive container sees.
 pub(crate) const EXCHANGE: &str = "exchange";
 pub(super) const SECRET_DIR: &str = "/etc/regent/secret";
-/// Where Kubernetes puts an account's token into every container that has nothing there.
+/// Kubernetes mounts the ServiceAccount token here in every container that has no other mount at this path.
 pub(crate) const TOKEN_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// Where [`install`] has the data volume.
-const VOLUME: &str = "/volume";
-/// Where it sees the whole volume, to make the agent's folder on it.
-pub(super) const STATE: &str = "/state";
-/// Answers as soon as the API and the Raft store are open, and while the agent's loop turns.
-const ALIVE: &str = "/liveness";
-/// From the failure of those questions to SIGKILL.
-const HUNG_SECONDS: u32 = 10;
+/// Where [`install`] mounts the data volume to detect an existing database.
+const DATA_MOUNT: &str = "/volume";
+/// Where [`install`] mounts the whole volume to create the agent's directory.
+pub(super) const STATE_MOUNT: &str = "/state";
+/// Succeeds once the API and the Raft store are open, and while the agent's event loop runs.
+const PROBE_PATH: &str = "/liveness";
+/// From a failed probe to SIGKILL.
+const PROBE_GRACE_S: u32 = 10;
 
-/// What the agent is told of its pod, as injection leaves it.
+/// Values of the injected pod that are passed to the agent.
 pub(crate) struct PodContext {
     /// Name of the headless Service.
     pub(crate) subdomain: String,
@@ -63,47 +63,46 @@ pub(crate) struct PodContext {
     pub(crate) grace_seconds: i64,
 }
 
-/// The database container's command: the supervisor, and behind it the server's program.
+/// The database container's command: the supervisor, followed by the server command.
 pub(crate) fn supervise(facts: &Facts) -> Value {
-    let (data, agent) = (data_dir(facts), agents_own(facts).map(|user| user.to_string()));
-    let mut words = vec!["/regent-bin/regent", "supervise", "--socket", SOCKET, "--data-dir", &data, "--run-dir", RUN_DIR];
-    words.extend(agent.iter().flat_map(|user| ["--agent", user]));
-    words.push("--");
-    words.extend(facts.program.iter().map(String::as_str));
-    json!(words)
+    let (data, agent) = (data_dir(facts), agent_uid(facts).map(|user| user.to_string()));
+    let mut args = vec!["/regent-bin/regent", "supervise", "--socket", SOCKET, "--data-dir", &data, "--run-dir", RUN_DIR];
+    args.extend(agent.iter().flat_map(|user| ["--agent", user]));
+    args.push("--");
+    args.extend(facts.program.iter().map(String::as_str));
+    json!(args)
 }
 
-/// Mounts that the database container gets, beside its own.
+/// The mounts that are added to the database container.
 pub(crate) fn database_mounts(facts: &Facts) -> Vec<Value> {
     let mut mounts = vec![
         json!({ "name": BIN, "mountPath": "/regent-bin", "readOnly": true }),
         json!({ "name": RUN, "mountPath": "/run/regent" }),
-        json!({ "name": DOOR, "mountPath": DOOR_DIR }),
+        json!({ "name": CONTROL, "mountPath": CONTROL_DIR }),
     ];
     if facts.nameless {
-        // In place of the image's own.
+        // They replace the image's files.
         let file = |name: &str| json!({ "name": PASSWD, "mountPath": format!("/etc/{name}"), "subPath": name, "readOnly": true });
         mounts.extend(["passwd", "group"].map(file));
     }
     mounts
 }
 
-/// Where a container sees the whole volume of the data by its mounts, `theirs`, something else lies on the agent's folder: what members have
-/// promised one another is out of its reach, for a mount can be neither renamed nor taken away from inside. `own_raft`: the pod has a volume
-/// for the Raft log.
-pub(crate) fn covers(facts: &Facts, theirs: &[Value], own_raft: bool) -> Vec<Value> {
-    let whole = |mount: &&Value| {
-        let part = |name: &str| mount[name].as_str().is_some_and(|path| !path.is_empty());
-        mount["name"] == facts.data.volume.as_str() && !part("subPath") && !part("subPathExpr")
+/// Mounts that hide the agent's directory wherever `mounts` expose the whole data volume. This protects the protocol state,
+/// because a container cannot rename or remove a mount. `own_raft`: the Raft log has its own volume.
+pub(crate) fn mask_mounts(facts: &Facts, mounts: &[Value], own_raft: bool) -> Vec<Value> {
+    let is_whole = |mount: &&Value| {
+        let has = |name: &str| mount[name].as_str().is_some_and(|path| !path.is_empty());
+        mount["name"] == facts.data.volume.as_str() && !has("subPath") && !has("subPathExpr")
     };
-    let places = theirs.iter().filter(whole).filter_map(|mount| mount["mountPath"].as_str()).filter(|_| !own_raft);
-    let cover =
+    let paths = mounts.iter().filter(is_whole).filter_map(|mount| mount["mountPath"].as_str()).filter(|_| !own_raft);
+    let mask =
         |path: &str| json!({ "name": BIN, "mountPath": format!("{}/{AGENT}", path.trim_end_matches('/')), "readOnly": true });
-    places.map(cover).collect()
+    paths.map(mask).collect()
 }
 
-/// What a container has at [`TOKEN_DIR`]: [`TOKEN`], or [`BIN`], in which there is none.
-pub(crate) fn token(volume: &str) -> Value {
+/// The mount at [`TOKEN_DIR`]. `volume` is [`TOKEN`], or [`BIN`] to withhold the token.
+pub(crate) fn token_mount(volume: &str) -> Value {
     json!({ "name": volume, "mountPath": TOKEN_DIR, "readOnly": true })
 }
 
@@ -121,7 +120,7 @@ pub(crate) fn annotations(facts: &Facts, version: &str) -> Vec<(&'static str, St
 /// The volumes with the cluster's Secret and the token for the API server.
 pub(super) fn credentials(cluster: &ClusterName) -> [Value; 2] {
     [
-        // Its group is the pod's fsGroup: nobody else reads the keys.
+        // Only the pod's fsGroup can read the keys.
         json!({ "name": SECRET, "secret": { "secretName": cluster.shared(), "defaultMode": 0o440 } }),
         json!({ "name": TOKEN, "projected": { "defaultMode": 0o440, "sources": [
             { "serviceAccountToken": { "path": "token", "expirationSeconds": 3600 } },
@@ -138,12 +137,12 @@ pub(crate) fn volumes(facts: &Facts) -> Vec<Value> {
     let mut volumes = vec![
         json!({ "name": BIN, "emptyDir": {} }),
         json!({ "name": RUN, "emptyDir": { "medium": "Memory", "sizeLimit": "16Mi" } }),
-        json!({ "name": DOOR, "emptyDir": { "medium": "Memory", "sizeLimit": "1Mi" } }),
+        json!({ "name": CONTROL, "emptyDir": { "medium": "Memory", "sizeLimit": "1Mi" } }),
     ];
     volumes.extend(credentials(&facts.cluster));
-    volumes.extend(facts.client_rules.as_deref().map(rules::volume));
+    volumes.extend(facts.client_rules.as_deref().map(client_rules::volume));
     volumes.extend(notifications::volume(&facts.notifications));
-    volumes.extend(facts.move_in.as_deref().map(move_in::volume));
+    volumes.extend(facts.migration.as_deref().map(migration::volume));
     if facts.nameless {
         let file = |path: &str, annotation: &str| {
             let field = format!("metadata.annotations['{annotation}']");
@@ -155,32 +154,32 @@ pub(crate) fn volumes(facts: &Facts) -> Vec<Value> {
     volumes
 }
 
-/// The container that copies the binary, before the agent. It fails where that would end a database of the user's unasked: a
-/// roll-out stops at its first pod then, and the others serve on.
-/// `own_raft`: the pod has a volume for the Raft log; else it lies on that of the data, in a folder that the agent's user must own.
+/// The init container that copies the binary. It fails on an existing database unless the user chose what to do with it, so a
+/// rollout stops at its first pod and the others keep serving. Without `own_raft` (a separate volume), the Raft log is on the
+/// data volume, in a directory that the agent's user must own.
 pub(crate) fn install(facts: &Facts, options: &Options, own_raft: bool) -> Value {
     let mut command = vec!["/regent", "install"];
     let mut mounts = vec![json!({ "name": BIN, "mountPath": "/regent-bin" })];
-    if let Some(folder) = facts.data.folder.as_ref().filter(|_| !facts.leaves_data) {
-        command.extend(["--volume", VOLUME]);
-        let mut mount = json!({ "name": facts.data.volume, "mountPath": VOLUME, "readOnly": true });
-        if !folder.is_empty() {
-            mount["subPath"] = json!(folder);
+    if let Some(dir) = facts.data.folder.as_ref().filter(|_| !facts.leaves_data) {
+        command.extend(["--volume", DATA_MOUNT]);
+        let mut mount = json!({ "name": facts.data.volume, "mountPath": DATA_MOUNT, "readOnly": true });
+        if !dir.is_empty() {
+            mount["subPath"] = json!(dir);
         }
         mounts.push(mount);
     }
-    // A volume for the Raft log is all the agent's: there is nothing to make but for others.
-    let leaves_word = facts.backups.kept.is_some() || facts.adoption == Some(Adoption::Adopt);
-    let is_needed = leaves_word || facts.agent_user != AgentUser::Database;
-    let made = match own_raft {
-        false => Some((format!("{STATE}/{AGENT}"), facts.data.volume.as_str())),
-        true => is_needed.then(|| (STATE.to_owned(), RAFT)),
+    // A separate Raft volume needs preparation only if other containers or users share it.
+    let uses_exchange = facts.backups.policy.is_some() || facts.adoption == Some(Adoption::Adopt);
+    let is_needed = uses_exchange || facts.agent_user != AgentUser::Database;
+    let state_dir = match own_raft {
+        false => Some((format!("{STATE_MOUNT}/{AGENT}"), facts.data.volume.as_str())),
+        true => is_needed.then(|| (STATE_MOUNT.to_owned(), RAFT)),
     };
-    if let Some((folder, volume)) = &made {
-        command.extend(["--make", folder]);
-        // The root of a volume is nobody's to take: there the group is enough.
-        command.extend(facts.agent_user.handover().filter(|how| !own_raft || *how == "--share"));
-        mounts.push(json!({ "name": volume, "mountPath": STATE }));
+    if let Some((dir, volume)) = &state_dir {
+        command.extend(["--make", dir]);
+        // A volume's root cannot change its owner, but group access is enough there.
+        command.extend(facts.agent_user.install_flag().filter(|flag| !own_raft || *flag == "--share"));
+        mounts.push(json!({ "name": volume, "mountPath": STATE_MOUNT }));
     }
     command.push("/regent-bin/regent");
     json!({
@@ -195,43 +194,44 @@ pub(crate) fn install(facts: &Facts, options: &Options, own_raft: bool) -> Value
     })
 }
 
-/// For a sidecar of people's that runs before `install` and sees the whole volume: what is laid on the agent's folder there needs the folder.
-/// The search for a database has to wait until people's own init containers have prepared the volume; `searches`: they have.
-pub(crate) fn folder(install: &Value, facts: &Facts, searches: bool) -> Value {
-    let mut folder = install.clone();
-    folder["name"] = json!(FOLDER);
-    if searches {
-        return folder;
+/// Creates the agent's directory early, so that it can be masked in a user's sidecar that starts before `install`.
+/// `detects_data`: also check for an existing database, which must wait until the user's init containers have prepared the
+/// volume.
+pub(crate) fn mkdir(install: &Value, facts: &Facts, detects_data: bool) -> Value {
+    let mut container = install.clone();
+    container["name"] = json!(MKDIR);
+    if detects_data {
+        return container;
     }
-    let path = format!("{STATE}/{AGENT}");
+    let path = format!("{STATE_MOUNT}/{AGENT}");
     let mut command = vec!["/regent", "install", "--make", &path];
-    command.extend(facts.agent_user.handover());
+    command.extend(facts.agent_user.install_flag());
     command.push("/regent-bin/regent");
-    folder["command"] = json!(command);
-    folder
+    container["command"] = json!(command);
+    container
 }
 
-/// For the agent's own user: it takes the folder that `install` has shared, or, if it is that no more, shares it itself before. `None`: there
-/// is nothing to do. `is_early`: before people's sidecars start.
-pub(crate) fn home(install: &Value, facts: &Facts, own_raft: bool, is_early: bool) -> Option<Value> {
-    let folder = if own_raft { STATE.to_owned() } else { format!("{STATE}/{AGENT}") };
-    let (user, how) = match facts.agent_user {
-        AgentUser::Own { user, insists } if !own_raft => (user, (!insists).then_some("--or-group")),
+/// The container that runs as the agent's separate user, if one is needed. It takes ownership of the directory that `install`
+/// shared, or shares it before the agent reverts to the database's user. `is_early`: it runs before the user's sidecars.
+pub(crate) fn chown(install: &Value, facts: &Facts, own_raft: bool, is_early: bool) -> Option<Value> {
+    let dir = if own_raft { STATE_MOUNT.to_owned() } else { format!("{STATE_MOUNT}/{AGENT}") };
+    let (user, flag) = match facts.agent_user {
+        AgentUser::Own { user, strict } if !own_raft => (user, (!strict).then_some("--or-group")),
         AgentUser::Former(user) => (user, Some("--share")),
         AgentUser::Database | AgentUser::Own { .. } => return None,
     };
     let mut command = vec!["/regent", "folder"];
-    command.extend(how);
+    command.extend(flag);
     command.extend(is_early.then_some("--early"));
-    command.push(&folder);
-    let mut home = install.clone();
-    home["name"] = json!(HOME);
-    home["command"] = json!(command);
-    home["securityContext"] = confined(facts, user);
-    if let Some(mounts) = home["volumeMounts"].as_array_mut() {
-        mounts.retain(|mount| mount["mountPath"] == STATE);
+    command.push(&dir);
+    let mut container = install.clone();
+    container["name"] = json!(CHOWN);
+    container["command"] = json!(command);
+    container["securityContext"] = confined(facts, user);
+    if let Some(mounts) = container["volumeMounts"].as_array_mut() {
+        mounts.retain(|mount| mount["mountPath"] == STATE_MOUNT);
     }
-    Some(home)
+    Some(container)
 }
 
 /// The agent, a native sidecar. `own_raft`: the pod has a volume for the Raft log.
@@ -242,13 +242,13 @@ pub(crate) fn agent(facts: &Facts, options: &Options, pod: &PodContext, own_raft
     };
     let mut mounts = vec![
         json!({ "name": RUN, "mountPath": "/run/regent" }),
-        json!({ "name": DOOR, "mountPath": DOOR_DIR }),
+        json!({ "name": CONTROL, "mountPath": CONTROL_DIR }),
         state,
         json!({ "name": SECRET, "mountPath": SECRET_DIR, "readOnly": true }),
-        token(TOKEN),
+        token_mount(TOKEN),
     ];
-    mounts.extend(facts.given.mounts.iter().cloned());
-    let security = confined(facts, agents_own(facts).unwrap_or(facts.account.uid));
+    mounts.extend(facts.inherited.mounts.iter().cloned());
+    let security = confined(facts, agent_uid(facts).unwrap_or(facts.account.uid));
     let mut agent = container(options, &env(facts, options, pod), &mounts, &security);
     agent["restartPolicy"] = json!("Always");
     agent
@@ -259,13 +259,13 @@ pub(super) fn container(options: &Options, env: &[Value], mounts: &[Value], secu
     let port = |name: &str, port: u16| json!({ "name": name, "containerPort": port, "protocol": "TCP" });
     let probe = |period: u32, timeout: u32, failures: u32| {
         json!({
-            "httpGet": { "path": ALIVE, "port": names::API_PORT, "scheme": "HTTP" },
+            "httpGet": { "path": PROBE_PATH, "port": names::API_PORT, "scheme": "HTTP" },
             "periodSeconds": period, "timeoutSeconds": timeout, "failureThreshold": failures, "successThreshold": 1,
         })
     };
-    // An agent that hangs does not end when it is asked to: without a grace of its own it would have the pod's, which is for hand-overs.
-    let ending = |mut probe: Value| {
-        probe["terminationGracePeriodSeconds"] = json!(HUNG_SECONDS);
+    // A hung agent ignores SIGTERM. Without this it would get the pod's long grace period, which is meant for switchovers.
+    let with_grace = |mut probe: Value| {
+        probe["terminationGracePeriodSeconds"] = json!(PROBE_GRACE_S);
         probe
     };
     json!({
@@ -280,10 +280,10 @@ pub(super) fn container(options: &Options, env: &[Value], mounts: &[Value], secu
             port("regent-rw", names::ROUTER_PORT),
             port("regent-ro", names::READ_ROUTER_PORT),
         ],
-        "startupProbe": ending(probe(1, 2, 120)),
+        "startupProbe": with_grace(probe(1, 2, 120)),
         "readinessProbe": probe(5, 2, 3),
-        // A restart of the agent costs no failover, and cures a loop that stands still.
-        "livenessProbe": ending(probe(10, 5, 6)),
+        // Restarting the agent causes no failover, and recovers a stalled event loop.
+        "livenessProbe": with_grace(probe(10, 5, 6)),
         "volumeMounts": mounts,
         "resources": options.resources,
         "securityContext": security,
@@ -293,7 +293,7 @@ pub(super) fn container(options: &Options, env: &[Value], mounts: &[Value], secu
 
 fn env(facts: &Facts, options: &Options, pod: &PodContext) -> Vec<Value> {
     let slice_port = facts.slice_port.unwrap_or(options.slice_port);
-    let mut set: Vec<(&str, String)> = vec![
+    let mut values: Vec<(&str, String)> = vec![
         (pod_env::CLUSTER, facts.cluster.to_string()),
         (pod_env::ENGINE, facts.engine.to_string()),
         (pod_env::DATA_DIR, data_dir(facts)),
@@ -312,33 +312,33 @@ fn env(facts: &Facts, options: &Options, pod: &PodContext) -> Vec<Value> {
         (pod_env::TOKEN_NEEDS_TLS, (!facts.plain_token).to_string()),
         ("REGENT_LOG_FORMAT", "json".to_owned()),
     ];
-    if agents_own(facts).is_some() {
-        set.push((pod_env::SUPERVISOR_USER, facts.account.uid.to_string()));
+    if agent_uid(facts).is_some() {
+        values.push((pod_env::SUPERVISOR_USER, facts.account.uid.to_string()));
     }
     if facts.engine != EngineKind::Postgres {
-        set.push((pod_env::ADMIN_PORT, names::ADMIN_PORT.to_string()));
+        values.push((pod_env::ADMIN_PORT, names::ADMIN_PORT.to_string()));
     }
     if let Some(seconds) = options.proxies_sync_seconds {
-        set.push((pod_env::PROXIES_SYNC_SECONDS, seconds.to_string()));
+        values.push((pod_env::PROXIES_SYNC_SECONDS, seconds.to_string()));
     }
     if let Some(settings) = &facts.settings {
-        set.push((pod_env::SETTINGS, settings.clone()));
+        values.push((pod_env::SETTINGS, settings.clone()));
     }
-    set.extend(facts.backups.kept.as_ref().map(|kept| (BackupPlan::VARIABLE, kept.plan.to_string())));
-    set.extend(facts.performance.then(|| (pod_env::PERFORMANCE, true.to_string())));
+    values.extend(facts.backups.policy.as_ref().map(|kept| (BackupPlan::VARIABLE, kept.plan.to_string())));
+    values.extend(facts.performance.then(|| (pod_env::PERFORMANCE, true.to_string())));
     if let Some(percent) = &facts.verify_percent {
-        set.push((pod_env::VERIFY_PERCENT, percent.clone()));
+        values.push((pod_env::VERIFY_PERCENT, percent.clone()));
     }
     if !facts.server_settings.is_empty() {
-        set.push((pod_env::SERVER_SETTINGS, json!(facts.server_settings).to_string()));
+        values.push((pod_env::SERVER_SETTINGS, json!(facts.server_settings).to_string()));
     }
-    environment(set, &facts.given.env)
+    environment(values, &facts.inherited.env)
 }
 
-/// Literal values, then the `given` entries, then the pod's own fields.
-pub(super) fn environment(set: Vec<(&str, String)>, given: &[Value]) -> Vec<Value> {
-    let mut env: Vec<Value> = set.into_iter().map(|(name, value)| json!({ "name": name, "value": value })).collect();
-    env.extend_from_slice(given);
+/// Literal values, then the `inherited` entries, then the pod's own fields.
+pub(super) fn environment(values: Vec<(&str, String)>, inherited: &[Value]) -> Vec<Value> {
+    let mut env: Vec<Value> = values.into_iter().map(|(name, value)| json!({ "name": name, "value": value })).collect();
+    env.extend_from_slice(inherited);
     let fields = [
         ("POD_NAME", "metadata.name"),
         ("POD_NAMESPACE", "metadata.namespace"),
@@ -353,20 +353,20 @@ pub(super) fn environment(set: Vec<(&str, String)>, given: &[Value]) -> Vec<Valu
     env
 }
 
-/// Beside it, on the same volume, lie copies in the making.
+/// Copies in progress are stored next to it, on the same volume.
 fn data_dir(facts: &Facts) -> String {
     format!("{}/regent/data", facts.data.mount)
 }
 
-/// Its user, if that is another than the database's.
-fn agents_own(facts: &Facts) -> Option<i64> {
+/// The agent's UID, if it differs from the database's.
+fn agent_uid(facts: &Facts) -> Option<i64> {
     match facts.agent_user {
         AgentUser::Own { user, .. } => Some(user),
         AgentUser::Database | AgentUser::Former(_) => None,
     }
 }
 
-/// As the restricted Pod Security standard wants it.
+/// A security context that meets the `restricted` Pod Security Standard.
 pub(super) fn restricted(user: i64) -> Value {
     json!({
         "runAsNonRoot": true,
@@ -378,7 +378,7 @@ pub(super) fn restricted(user: i64) -> Value {
     })
 }
 
-/// The same, in the database's group.
+/// [`restricted`], with the database's group.
 fn confined(facts: &Facts, user: i64) -> Value {
     let mut context = restricted(user);
     if let Some(gid) = facts.account.gid {
@@ -387,26 +387,26 @@ fn confined(facts: &Facts, user: i64) -> Value {
     context
 }
 
-/// What the database container's security context lacks: what it says itself stays.
+/// Fills in missing fields of the database container's security context. Existing values stay.
 pub(crate) fn restrict(context: &mut Map<String, Value>, facts: &Facts) {
     let adds = context.get("capabilities").map(|capabilities| &capabilities["add"]);
     let is_admin =
         adds.and_then(Value::as_array).is_some_and(|adds| adds.iter().any(|add| add == "SYS_ADMIN" || add == "CAP_SYS_ADMIN"));
-    // The API server refuses the pair.
+    // The API server rejects these together with `allowPrivilegeEscalation: false`.
     let escalates = is_admin || context.get("privileged") == Some(&json!(true));
-    let mut set = |name: &str, value: Value| {
+    let mut set_default = |name: &str, value: Value| {
         context.entry(name.to_owned()).or_insert(value);
     };
     if facts.account.set {
-        set("runAsUser", json!(facts.account.uid));
+        set_default("runAsUser", json!(facts.account.uid));
         if let Some(gid) = facts.account.gid {
-            set("runAsGroup", json!(gid));
+            set_default("runAsGroup", json!(gid));
         }
     }
-    set("runAsNonRoot", json!(true));
+    set_default("runAsNonRoot", json!(true));
     if !escalates {
-        set("allowPrivilegeEscalation", json!(false));
+        set_default("allowPrivilegeEscalation", json!(false));
     }
-    set("seccompProfile", json!({ "type": "RuntimeDefault" }));
-    set("capabilities", json!({ "drop": ["ALL"] }));
+    set_default("seccompProfile", json!({ "type": "RuntimeDefault" }));
+    set_default("capabilities", json!({ "drop": ["ALL"] }));
 }

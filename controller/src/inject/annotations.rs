@@ -8,7 +8,7 @@ use super::adoption::{self, Adoption};
 use super::backup::{self, Backups};
 use super::notifications::{self, NotificationTarget};
 use super::refusal::Refusal;
-use super::{backup_tuning, move_in, older, rules, user};
+use super::{backup_tuning, client_rules, migration, older_image, user};
 use crate::names;
 
 /// Which port of the primary's pod the slice names.
@@ -24,7 +24,7 @@ pub enum SlicePort {
 /// How clients find the primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Repoint {
-    /// One slice of a Service without selector.
+    /// One EndpointSlice of a Service without a selector.
     #[default]
     EndpointSlice,
     /// The Service selects the primary's pod by its name.
@@ -46,25 +46,23 @@ pub(crate) struct Annotations {
     pub(crate) verify_percent: Option<String>,
     pub(crate) notifications: Vec<NotificationTarget>,
     pub(crate) performance: bool,
-    /// Secret with people's own rules for clients.
+    /// The Secret with the user's client authentication rules.
     pub(crate) client_rules: Option<String>,
-    /// Secret with the server outside that the cluster follows first.
-    pub(crate) move_in: Option<String>,
+    /// The Secret with the source server of an online migration.
+    pub(crate) migration: Option<String>,
     pub(crate) first_id: Option<u32>,
     pub(crate) slice_port: Option<SlicePort>,
     pub(crate) repoint: Repoint,
-    /// The API takes its token over plain HTTP, where others may read it.
+    /// The API accepts its token over plain HTTP, where it can be intercepted.
     pub(crate) plain_token: bool,
-    /// Whom the agent runs as; `None`: nobody has said.
-    pub(crate) agent_user: Option<user::Wanted>,
-    /// A database that lies on the volume already is left where it is, and nobody serves it.
-    pub(crate) leaves_data: bool,
-    /// Or the cluster begins with it, or it goes back to where it was.
+    pub(crate) agent_user: Option<user::UserMode>,
+    /// An existing database on the volume does not block the start. Without `adoption` it is left untouched and not served.
+    pub(crate) allows_existing: bool,
     pub(crate) adoption: Option<Adoption>,
     pub(crate) backups: Backups,
-    /// The image by whose programs the data are served until they are upgraded.
-    pub(crate) older: Option<String>,
-    /// Names that begin with `regent.dev/` and mean nothing: misspelt.
+    /// The image whose binaries serve the data until it is upgraded.
+    pub(crate) older_image: Option<String>,
+    /// Unrecognized `regent.dev/` annotations, which are probably misspelled.
     pub(crate) unknown: Vec<String>,
 }
 
@@ -81,10 +79,8 @@ const REPOINT: &str = "regent.dev/repoint";
 const ROUTER_ENDPOINT: &str = "regent.dev/router-endpoint";
 const TOKEN_NEEDS_TLS: &str = "regent.dev/token-needs-tls";
 
-// === impl SlicePort ===
-
 impl SlicePort {
-    /// The word that the agent is given.
+    /// The value that is passed to the agent.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -94,10 +90,8 @@ impl SlicePort {
     }
 }
 
-// === impl Repoint ===
-
 impl Repoint {
-    /// The word in the annotation, and that the agent is given.
+    /// The value in the annotation, which is also passed to the agent.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -107,89 +101,93 @@ impl Repoint {
         }
     }
 
-    /// What the annotations of a pod say; `None` if nobody can read it.
+    /// Reads a pod's annotation. `None` if its value is invalid.
     pub(crate) fn of(annotations: Option<&BTreeMap<String, String>>) -> Option<Self> {
         annotations.and_then(|all| all.get(REPOINT)).map_or_else(|| Some(Self::default()), |value| repoint(value).ok())
     }
 }
 
-// === impl Annotations ===
-
 impl Annotations {
     /// The agent would not start with settings that its engine does not have.
     pub(crate) fn check_settings(&self, engine: EngineKind) -> Result<(), Refusal> {
-        self.backups.kept.iter().try_for_each(|policy| policy.check(engine))?;
-        let brakes = |text: &&str| serde_json::from_str::<Settings>(text).is_ok_and(|settings| settings.max_backlog_ms > 0);
-        match self.settings.as_deref().filter(brakes) {
-            Some(value) if engine == EngineKind::Postgres => Err(bad(SETTINGS, value, regent_core::settings::NO_BRAKE)),
+        self.backups.policy.iter().try_for_each(|policy| policy.check(engine))?;
+        let throttles = |text: &&str| serde_json::from_str::<Settings>(text).is_ok_and(|settings| settings.max_backlog_ms > 0);
+        match self.settings.as_deref().filter(throttles) {
+            Some(value) if engine == EngineKind::Postgres => {
+                Err(bad(SETTINGS, value, regent_core::settings::THROTTLE_UNSUPPORTED))
+            }
             _ => Ok(()),
         }
     }
 
     pub(crate) fn parse(all: &BTreeMap<String, String>) -> Result<Self, Refusal> {
-        let mut read = Self {
-            backups: backup::read(all)?,
-            client_rules: backup::secret(all, rules::SECRET)?,
-            move_in: backup::secret(all, move_in::SECRET)?,
-            older: older::read(all)?,
+        let mut parsed = Self {
+            backups: backup::parse(all)?,
+            client_rules: backup::secret(all, client_rules::SECRET)?,
+            migration: backup::secret(all, migration::SECRET)?,
+            older_image: older_image::parse(all)?,
             ..Self::default()
         };
         for (name, value) in all {
             match name.as_str() {
-                ENGINE => read.engine = Some(value.parse().map_err(|_| bad(ENGINE, value, "use mysql, mariadb or postgres"))?),
-                ENTRYPOINT => read.entrypoint = Some(entrypoint(value)?),
-                DATA_DIR => read.data_dir = Some(data_dir(value)?),
-                CONTAINER => read.container = Some(value.clone()),
-                PORT => read.port = Some(port(value)?),
-                SETTINGS => read.settings = Some(settings(value)?),
-                SERVER_SETTINGS => read.server_settings = server_settings(value)?,
-                VERIFY_PERCENT => read.verify_percent = Some(percent(value)?),
-                PERFORMANCE => read.performance = truth(PERFORMANCE, value)?,
-                notifications::ANNOTATION => read.notifications = notifications::read(value)?,
-                ROUTER_ENDPOINT => read.slice_port = Some(slice_port(value)?),
-                REPOINT => read.repoint = repoint(value)?,
-                TOKEN_NEEDS_TLS => read.plain_token = !truth(TOKEN_NEEDS_TLS, value)?,
-                user::NAME => read.agent_user = Some(user::read(value)?),
+                ENGINE => parsed.engine = Some(value.parse().map_err(|_| bad(ENGINE, value, "use mysql, mariadb or postgres"))?),
+                ENTRYPOINT => parsed.entrypoint = Some(entrypoint(value)?),
+                DATA_DIR => parsed.data_dir = Some(data_dir(value)?),
+                CONTAINER => parsed.container = Some(value.clone()),
+                PORT => parsed.port = Some(port(value)?),
+                SETTINGS => parsed.settings = Some(settings(value)?),
+                SERVER_SETTINGS => parsed.server_settings = server_settings(value)?,
+                VERIFY_PERCENT => parsed.verify_percent = Some(percent(value)?),
+                PERFORMANCE => parsed.performance = boolean(PERFORMANCE, value)?,
+                notifications::ANNOTATION => parsed.notifications = notifications::parse(value)?,
+                ROUTER_ENDPOINT => parsed.slice_port = Some(slice_port(value)?),
+                REPOINT => parsed.repoint = repoint(value)?,
+                TOKEN_NEEDS_TLS => parsed.plain_token = !boolean(TOKEN_NEEDS_TLS, value)?,
+                user::ANNOTATION => parsed.agent_user = Some(user::parse(value)?),
                 names::EXISTING_DATA => {
-                    read.adoption = adoption::read(value)?;
-                    read.leaves_data = true;
+                    parsed.adoption = adoption::parse(value)?;
+                    parsed.allows_existing = true;
                 }
-                move_in::FIRST_ID => read.first_id = Some(first_id(value)?),
-                names::INJECTED_BY | names::SERVICE_ACCOUNT_HASH | rules::SECRET | move_in::SECRET | older::IMAGE => {}
+                migration::FIRST_ID => parsed.first_id = Some(first_id(value)?),
+                names::INJECTED_BY
+                | names::SERVICE_ACCOUNT_HASH
+                | client_rules::SECRET
+                | migration::SECRET
+                | older_image::IMAGE => {}
                 other if backup::NAMES.contains(&other) || backup_tuning::NAMES.contains(&other) => {}
-                other if other.starts_with("regent.dev/") => read.unknown.push(other.to_owned()),
+                other if other.starts_with("regent.dev/") => parsed.unknown.push(other.to_owned()),
                 _ => {}
             }
         }
-        if read.move_in.is_some() && (read.adoption.is_some() || read.backups.origin.is_some()) {
-            let wanted = "a cluster can have only one data source: remove this annotation, or regent.dev/existing-data and \
+        if parsed.migration.is_some() && (parsed.adoption.is_some() || parsed.backups.origin.is_some()) {
+            let hint = "a cluster can have only one data source: remove this annotation, or regent.dev/existing-data and \
                 regent.dev/from";
-            return Err(bad(move_in::SECRET, &all[move_in::SECRET], wanted));
+            return Err(bad(migration::SECRET, &all[migration::SECRET], hint));
         }
-        if read.adoption.is_some() && read.backups.origin.is_some() {
-            let wanted = "a cluster can have only one data source: remove this annotation, or regent.dev/from";
-            return Err(bad(names::EXISTING_DATA, &all[names::EXISTING_DATA], wanted));
+        if parsed.adoption.is_some() && parsed.backups.origin.is_some() {
+            let hint = "a cluster can have only one data source: remove this annotation, or regent.dev/from";
+            return Err(bad(names::EXISTING_DATA, &all[names::EXISTING_DATA], hint));
         }
-        Ok(read)
+        Ok(parsed)
     }
 }
 
-fn bad(name: &'static str, value: &str, wanted: impl Into<String>) -> Refusal {
-    Refusal::BadAnnotation { name, value: value.to_owned(), wanted: wanted.into() }
+fn bad(name: &'static str, value: &str, hint: impl Into<String>) -> Refusal {
+    Refusal::BadAnnotation { name, value: value.to_owned(), wanted: hint.into() }
 }
 
 fn entrypoint(value: &str) -> Result<Vec<String>, Refusal> {
-    let words: Option<Vec<String>> = serde_json::from_str(value).ok();
-    let good = words.filter(|words| words.first().is_some_and(|program| !program.is_empty()));
-    good.ok_or_else(|| {
+    let args: Option<Vec<String>> = serde_json::from_str(value).ok();
+    let valid = args.filter(|args| args.first().is_some_and(|program| !program.is_empty()));
+    valid.ok_or_else(|| {
         bad(ENTRYPOINT, value, "use a JSON array of strings with the server binary first, for example [\"mysqld\"]")
     })
 }
 
 fn data_dir(value: &str) -> Result<String, Refusal> {
     let trimmed = value.trim_end_matches('/');
-    let good = trimmed.starts_with('/') && !trimmed.split('/').any(|part| part == ".." || part == ".");
-    if good { Ok(trimmed.to_owned()) } else { Err(bad(DATA_DIR, value, "give an absolute path without '..'")) }
+    let valid = trimmed.starts_with('/') && !trimmed.split('/').any(|part| part == ".." || part == ".");
+    if valid { Ok(trimmed.to_owned()) } else { Err(bad(DATA_DIR, value, "give an absolute path without '..'")) }
 }
 
 fn port(value: &str) -> Result<u16, Refusal> {
@@ -197,13 +195,13 @@ fn port(value: &str) -> Result<u16, Refusal> {
     port.ok_or_else(|| bad(PORT, value, "give a number from 1 to 65535"))
 }
 
-/// It is a server's id, too, and each later member has the next one.
+/// The member ID is also the server ID, and later members count up from it.
 fn first_id(value: &str) -> Result<u32, Refusal> {
     let id = value.parse().ok().filter(|id| (1..=4_000_000_000).contains(id));
-    id.ok_or_else(|| bad(move_in::FIRST_ID, value, "give a number from 1 to 4000000000, for example 101"))
+    id.ok_or_else(|| bad(migration::FIRST_ID, value, "give a number from 1 to 4000000000, for example 101"))
 }
 
-/// Checked here, where a person still looks, by the same rules as the agents check it.
+/// Applies the agent's validation at admission, where the user sees the error.
 fn settings(value: &str) -> Result<String, Refusal> {
     let settings: Settings = serde_json::from_str(value).map_err(|error| bad(SETTINGS, value, error.to_string()))?;
     settings.check().map_err(|error| bad(SETTINGS, value, error.to_string()))?;
@@ -211,20 +209,20 @@ fn settings(value: &str) -> Result<String, Refusal> {
 }
 
 fn server_settings(value: &str) -> Result<BTreeMap<String, String>, Refusal> {
-    let wanted = "use a JSON object of strings, for example {\"max_connections\": \"500\"}";
-    serde_json::from_str(value).map_err(|_| bad(SERVER_SETTINGS, value, wanted))
+    let hint = "use a JSON object of strings, for example {\"max_connections\": \"500\"}";
+    serde_json::from_str(value).map_err(|_| bad(SERVER_SETTINGS, value, hint))
 }
 
 fn percent(value: &str) -> Result<String, Refusal> {
-    let good = value.parse::<f64>().is_ok_and(|percent| (0.0..=50.0).contains(&percent));
-    if good { Ok(value.to_owned()) } else { Err(bad(VERIFY_PERCENT, value, "give a number from 0 (off) to 50")) }
+    let valid = value.parse::<f64>().is_ok_and(|percent| (0.0..=50.0).contains(&percent));
+    if valid { Ok(value.to_owned()) } else { Err(bad(VERIFY_PERCENT, value, "give a number from 0 (off) to 50")) }
 }
 
 fn slice_port(value: &str) -> Result<SlicePort, Refusal> {
-    truth(ROUTER_ENDPOINT, value).map(|router| if router { SlicePort::Router } else { SlicePort::Database })
+    boolean(ROUTER_ENDPOINT, value).map(|router| if router { SlicePort::Router } else { SlicePort::Database })
 }
 
-fn truth(name: &'static str, value: &str) -> Result<bool, Refusal> {
+fn boolean(name: &'static str, value: &str) -> Result<bool, Refusal> {
     value.parse().map_err(|_| bad(name, value, "use \"true\" or \"false\""))
 }
 

@@ -31,12 +31,12 @@ const THREAD_MIB: u64 = 50;
 const REQUESTED_MIB: u64 = 128;
 const REQUESTED_CPU: &str = "50m";
 
-/// Adds them to `policy`.
-pub(super) fn read(all: &BTreeMap<String, String>, mut policy: BackupPolicy) -> Result<BackupPolicy, Refusal> {
+/// Adds the tuning annotations to `policy`.
+pub(super) fn parse(all: &BTreeMap<String, String>, mut policy: BackupPolicy) -> Result<BackupPolicy, Refusal> {
     for (name, key, range) in NUMBERS {
         let Some(text) = all.get(name) else { continue };
-        let wanted = || bad(name, text, format!("give a number from {} to {}", range.start(), range.end()));
-        policy.plan[key] = json!(text.parse().ok().filter(|number: &u64| range.contains(number)).ok_or_else(wanted)?);
+        let invalid = || bad(name, text, format!("give a number from {} to {}", range.start(), range.end()));
+        policy.plan[key] = json!(text.parse().ok().filter(|number: &u64| range.contains(number)).ok_or_else(invalid)?);
     }
     match all.get(METHOD).map(String::as_str) {
         Some(method @ ("copy" | "stream")) => policy.plan["method"] = json!(method),
@@ -56,16 +56,18 @@ impl BackupPolicy {
         if engine == EngineKind::Mysql && self.plan["method"] == "stream" {
             return Err(bad(METHOD, "stream", "MySQL cannot stream a backup: use copy, with a scratch volume"));
         }
-        let kept = self.plan["keep"]["days"].as_u64().unwrap_or(7);
+        let keep_days = self.plan["keep"]["days"].as_u64().unwrap_or(7);
         if let Some((full, deadline)) = self.plan["full_every_days"].as_u64().zip(self.plan["dispose_after_days"].as_u64())
-            && deadline <= kept + full
+            && deadline <= keep_days + full
         {
-            let wanted = format!("use a disposal deadline above {} days, or take full backups more often", kept + full);
-            return Err(bad(FULL_EVERY_DAYS, &full.to_string(), wanted));
+            let hint = format!("use a disposal deadline above {} days, or take full backups more often", keep_days + full);
+            return Err(bad(FULL_EVERY_DAYS, &full.to_string(), hint));
         }
-        let least = REQUESTED_MIB + self.extra_mib();
-        match self.memory.as_ref().filter(|memory| self.extra_mib() > 0 && bytes(memory) < Some(least << 20)) {
-            Some(memory) => Err(bad(MEMORY, memory, format!("give at least {least}Mi for these threads and this replay cache"))),
+        let min_mib = REQUESTED_MIB + self.extra_mib();
+        match self.memory.as_ref().filter(|memory| self.extra_mib() > 0 && bytes(memory) < Some(min_mib << 20)) {
+            Some(memory) => {
+                Err(bad(MEMORY, memory, format!("give at least {min_mib}Mi for these threads and this replay cache")))
+            }
             None => Ok(()),
         }
     }

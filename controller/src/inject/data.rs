@@ -4,14 +4,13 @@ use k8s_openapi::api::core::v1::{Container, PodSpec, Volume};
 
 use super::refusal::Refusal;
 
-/// The volume of the data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DataVolume {
     /// Its name in the pod.
     pub volume: String,
-    /// Where the database container has it.
+    /// Its mount path in the database container.
     pub mount: String,
-    /// The folder of the volume that is mounted there; `None` where it depends on the pod (`subPathExpr`).
+    /// The mount's `subPath`. `None` if it depends on the pod (`subPathExpr`).
     pub folder: Option<String>,
 }
 
@@ -26,13 +25,13 @@ pub(crate) fn find(container: &Container, spec: &PodSpec, claims: &[String], dat
     let mount = mount
         .filter(|mount| mount.mount_path.trim_end_matches('/').len() > 1)
         .ok_or_else(|| Refusal::NoDataVolume { container: container.name.clone(), data: data.to_owned() })?;
-    let unfit = |why| Refusal::UnfitDataVolume { container: container.name.clone(), volume: mount.name.clone(), why };
+    let unfit = |reason| Refusal::UnfitDataVolume { container: container.name.clone(), volume: mount.name.clone(), why: reason };
     if mount.read_only == Some(true) {
         return Err(unfit("is mounted read-only"));
     }
     let volume = spec.volumes.iter().flatten().find(|volume| volume.name == mount.name);
-    match volume.filter(|_| !claims.contains(&mount.name)).map(fault) {
-        Some(Some(why)) => return Err(unfit(why)),
+    match volume.filter(|_| !claims.contains(&mount.name)).map(unfit_reason) {
+        Some(Some(reason)) => return Err(unfit(reason)),
         None if !claims.contains(&mount.name) => return Err(unfit("does not exist in the pod")),
         _ => {}
     }
@@ -40,14 +39,14 @@ pub(crate) fn find(container: &Container, spec: &PodSpec, claims: &[String], dat
     Ok(DataVolume { volume: mount.name.clone(), mount: mount.mount_path.trim_end_matches('/').to_owned(), folder })
 }
 
-fn fault(volume: &Volume) -> Option<&'static str> {
+fn unfit_reason(volume: &Volume) -> Option<&'static str> {
     if volume.empty_dir.is_some() || volume.ephemeral.is_some() {
         return Some("is lost with the pod");
     }
-    let fixed = volume.config_map.is_some()
+    let read_only = volume.config_map.is_some()
         || volume.secret.is_some()
         || volume.projected.is_some()
         || volume.downward_api.is_some()
         || volume.image.is_some();
-    fixed.then_some("cannot be written")
+    read_only.then_some("cannot be written")
 }

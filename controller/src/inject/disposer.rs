@@ -5,8 +5,8 @@ use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
 use super::agent::INSTALL;
-use super::sidecars::{ARCHIVE, Opened};
-use super::trial::PLACE;
+use super::sidecars::{ARCHIVE, RepoAccess};
+use super::snapshot::POD_FIELDS;
 use super::{backup, escape_added};
 
 /// The repository's URL and the pod spec, which still lacks the deadline. `None` if `member` takes no backups.
@@ -14,8 +14,8 @@ pub(crate) fn disposer(member: &Pod, cluster: &str, cluster_id: &str) -> Option<
     let spec = json!(member.spec);
     let named = |list: &str, name: &str| spec[list].as_array()?.iter().find(|one| one["name"] == name).cloned();
     let (archiver, install) = (named("initContainers", ARCHIVE)?, named("initContainers", INSTALL)?);
-    let repository = backup::BackupRepository { key: None, ..backup::read(member.annotations()).ok()?.kept?.place };
-    let Opened { mounts, mut volumes, options, .. } = Opened::of(&repository, "backup");
+    let repository = backup::BackupRepository { key: None, ..backup::parse(member.annotations()).ok()?.policy?.repo };
+    let RepoAccess { mounts, mut volumes, options, .. } = RepoAccess::of(&repository, "backup");
     volumes.extend(named("volumes", backup::VOLUME).filter(|_| repository.is_directory()));
     let url = format!("{}/{}", repository.url.trim_end_matches('/'), member.namespace()?);
     let mut command = vec!["/regent", "dispose", "--store", &url, "--cluster", cluster, "--cluster-id", cluster_id];
@@ -38,7 +38,7 @@ pub(crate) fn disposer(member: &Pod, cluster: &str, cluster_id: &str) -> Option<
         }],
         "volumes": volumes,
     });
-    for field in PLACE.iter().filter(|field| !spec[**field].is_null()) {
+    for field in POD_FIELDS.iter().filter(|field| !spec[**field].is_null()) {
         pod[*field] = spec[*field].clone();
     }
     escape_added(&mut pod, &Value::Null);

@@ -4,36 +4,34 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Container;
 
-/// The container's variables, as far as the pod itself tells them.
+/// The container's environment variables, as far as the pod spec shows them.
 #[derive(Debug, Default)]
 pub(super) struct Variables {
     /// `None`: the value is in a Secret, a ConfigMap or a field.
     known: BTreeMap<String, Option<String>>,
-    /// Whole Secrets or ConfigMaps are taken over: any name may be among them.
-    open: bool,
+    /// With `envFrom`, any other name may be defined too.
+    has_env_from: bool,
 }
 
 /// A variable whose value cannot be read here.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Hidden(pub(super) String);
-
-// === impl Variables ===
+pub(super) struct Unresolved(pub(super) String);
 
 impl Variables {
     pub(super) fn of(container: &Container) -> Self {
-        let open = container.env_from.as_ref().is_some_and(|sources| !sources.is_empty());
-        let mut variables = Self { known: BTreeMap::new(), open };
+        let has_env_from = container.env_from.as_ref().is_some_and(|sources| !sources.is_empty());
+        let mut variables = Self { known: BTreeMap::new(), has_env_from };
         for entry in container.env.iter().flatten() {
             let text = entry.value_from.is_none().then(|| entry.value.as_deref().unwrap_or_default());
-            // It may use those before it.
+            // A value may refer to earlier variables.
             let value = text.and_then(|text| variables.expand(text).ok());
             variables.known.insert(entry.name.clone(), value);
         }
         variables
     }
 
-    /// What the kubelet makes of `text`. `$$` is one `$`; a name that nobody has stays as it is.
-    pub(super) fn expand(&self, text: &str) -> Result<String, Hidden> {
+    /// Expands `text` as the kubelet does: `$$` becomes `$`, and an undefined name stays as it is.
+    pub(super) fn expand(&self, text: &str) -> Result<String, Unresolved> {
         let (mut expanded, mut rest) = (String::new(), text);
         while let Some(at) = rest.find('$') {
             expanded.push_str(&rest[..at]);
@@ -44,8 +42,8 @@ impl Variables {
             } else if let Some((name, after)) = rest.strip_prefix('(').and_then(|inner| inner.split_once(')')) {
                 match self.known.get(name) {
                     Some(Some(value)) => expanded.push_str(value),
-                    Some(None) => return Err(Hidden(name.to_owned())),
-                    None if self.open => return Err(Hidden(name.to_owned())),
+                    Some(None) => return Err(Unresolved(name.to_owned())),
+                    None if self.has_env_from => return Err(Unresolved(name.to_owned())),
                     None => expanded.push_str(&format!("$({name})")),
                 }
                 rest = after;
@@ -64,12 +62,12 @@ mod tests {
 
     use super::*;
 
-    fn expand(container: Value, text: &str) -> Result<String, Hidden> {
+    fn expand(container: Value, text: &str) -> Result<String, Unresolved> {
         Variables::of(&serde_json::from_value(container).unwrap()).expand(text)
     }
 
     #[test]
-    fn arguments_are_read_as_the_kubelet_does() {
+    fn arguments_are_expanded_as_by_the_kubelet() {
         let container = || {
             json!({ "name": "db", "env": [
                 { "name": "N", "value": "20" },
@@ -77,12 +75,13 @@ mod tests {
                 { "name": "SECRET", "valueFrom": { "secretKeyRef": { "name": "s", "key": "k" } } },
             ] })
         };
-        for (text, wanted) in [("a=$(MANY)", "a=200"), ("$$(N) $5 $", "$(N) $5 $"), ("$(OTHER)-$(N", "$(OTHER)-$(N"), ("", "")] {
-            assert_eq!(expand(container(), text).unwrap(), wanted, "{text}");
+        for (text, expected) in [("a=$(MANY)", "a=200"), ("$$(N) $5 $", "$(N) $5 $"), ("$(OTHER)-$(N", "$(OTHER)-$(N"), ("", "")]
+        {
+            assert_eq!(expand(container(), text).unwrap(), expected, "{text}");
         }
-        assert_eq!(expand(container(), "$(SECRET)"), Err(Hidden("SECRET".to_owned())));
-        let mut whole = container();
-        whole["envFrom"] = json!([{ "secretRef": { "name": "s" } }]);
-        assert_eq!(expand(whole, "$(OTHER)"), Err(Hidden("OTHER".to_owned())));
+        assert_eq!(expand(container(), "$(SECRET)"), Err(Unresolved("SECRET".to_owned())));
+        let mut env_from = container();
+        env_from["envFrom"] = json!([{ "secretRef": { "name": "s" } }]);
+        assert_eq!(expand(env_from, "$(OTHER)"), Err(Unresolved("OTHER".to_owned())));
     }
 }

@@ -5,34 +5,31 @@
 
 use regent_core::EngineKind;
 
-/// One known image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownImage {
-    /// Ends of repository names, whole path components. One that is a single component must be the whole repository.
+    /// Repository name suffixes, in whole path components. A single component must match the whole repository.
     pub repositories: &'static [&'static str],
-    /// The engine.
     pub engine: EngineKind,
-    /// The server's program, as the image's PATH or an absolute path finds it.
+    /// The server binary: an absolute path, or a name on the image's PATH.
     pub program: &'static str,
-    /// What a container's own `command` or first argument may be and still mean this server: entrypoints of the image.
+    /// The image's entrypoint scripts. A `command` or first argument among them still starts this server.
     pub entrypoints: &'static [&'static str],
-    /// Other names of the server's program.
+    /// Other names of the server binary.
     pub aliases: &'static [&'static str],
-    /// Where the image keeps its data.
+    /// The image's data directory.
     pub data: &'static str,
-    /// Who the server runs as.
+    /// The server's user.
     pub uid: i64,
-    /// Its group.
     pub gid: i64,
-    /// Tags that contain the text run as another user, with the same number as group.
+    /// Overrides the UID and GID for tags that contain the text.
     pub tag_users: &'static [(&'static str, i64)],
     /// Names of the variables for the application's account.
     pub variables: Variables,
-    /// Whether the server wants a name for its user and the image has none: `initdb`, where Bitnami runs as any number.
+    /// Whether the image lacks the user name that `initdb` needs. Bitnami's runs with an arbitrary UID.
     pub lacks_name: bool,
 }
 
-/// Names of the variables that an image knows, the preferred ones first. Each also counts with `_FILE` behind it.
+/// The environment variables that an image supports, in order of preference. Each also has a `_FILE` variant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Variables {
     /// The application's account.
@@ -43,13 +40,13 @@ pub struct Variables {
     pub database: &'static [&'static str],
     /// The superuser's password.
     pub root_password: &'static [&'static str],
-    /// From where the superuser may come.
+    /// The hosts from which the superuser may connect.
     pub root_host: &'static [&'static str],
     /// Arguments of `initdb`.
     pub initdb_args: &'static [&'static str],
 }
 
-/// An image reference without registry, split.
+/// The repository and tag of an image reference.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reference<'a> {
     /// `library/mysql`.
@@ -98,7 +95,6 @@ const OFFICIAL_ENTRYPOINTS: &[&str] = &["docker-entrypoint.sh", "/usr/local/bin/
 const MYSQL_ALIASES: &[&str] = &["/usr/sbin/mysqld", "mysqld"];
 const MARIADB_ALIASES: &[&str] = &["/usr/sbin/mariadbd", "mariadbd", "/usr/sbin/mysqld", "mysqld"];
 
-/// All images that are known.
 pub const KNOWN: &[KnownImage] = &[
     KnownImage {
         repositories: &["mysql", "library/mysql"],
@@ -206,14 +202,11 @@ pub const KNOWN: &[KnownImage] = &[
     },
 ];
 
-// === impl KnownImage ===
-
 impl KnownImage {
-    /// The one that `image` is of.
     #[must_use]
     pub fn find<'k>(known: &'k [Self], image: &str) -> Option<&'k Self> {
         let reference = Reference::parse(image);
-        known.iter().find(|known| known.repositories.iter().any(|end| reference.is(end)))
+        known.iter().find(|known| known.repositories.iter().any(|suffix| reference.matches(suffix)))
     }
 
     /// User and group of the server in `image`.
@@ -225,10 +218,8 @@ impl KnownImage {
     }
 }
 
-// === impl Reference ===
-
 impl<'a> Reference<'a> {
-    /// Takes registry, tag and digest off.
+    /// Drops the registry and the digest.
     #[must_use]
     pub fn parse(image: &'a str) -> Self {
         let name = image.split_once('@').map_or(image, |(name, _)| name);
@@ -238,7 +229,7 @@ impl<'a> Reference<'a> {
         };
         let repository = match path.split_once('/') {
             Some((host, rest)) if host.contains(['.', ':']) || host == "localhost" => {
-                // Somebody's own registry: a lone `mysql` there may be anything.
+                // In a private registry, a bare `mysql` could be any image.
                 if rest.contains('/') || host.ends_with("docker.io") { rest } else { path }
             }
             _ => path,
@@ -246,9 +237,9 @@ impl<'a> Reference<'a> {
         Self { repository, tag }
     }
 
-    fn is(&self, end: &str) -> bool {
-        let tail = self.repository.strip_suffix(end);
-        tail.is_some_and(|head| head.is_empty() || (end.contains('/') && head.ends_with('/')))
+    fn matches(&self, suffix: &str) -> bool {
+        let tail = self.repository.strip_suffix(suffix);
+        tail.is_some_and(|head| head.is_empty() || (suffix.contains('/') && head.ends_with('/')))
     }
 }
 
@@ -261,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn images_are_known_whatever_registry_tag_and_digest_say() {
+    fn images_are_recognized_with_any_registry_tag_and_digest() {
         for image in [
             "mysql",
             "mysql:8.4",
@@ -281,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_that_only_sounds_like_one_is_unknown() {
+    fn image_with_a_similar_name_is_unknown() {
         for image in [
             "mysqld-exporter",
             "prom/mysqld-exporter:v0.15",

@@ -12,7 +12,7 @@ use super::variables::InheritedVariables;
 
 pub(crate) const ANNOTATION: &str = "regent.dev/notifications";
 pub(crate) const VOLUME: &str = "regent-notifications";
-const FOLDER: &str = "/etc/regent/notifications";
+const MOUNT_PATH: &str = "/etc/regent/notifications";
 
 /// A receiver of notifications.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -34,7 +34,7 @@ pub enum NotificationFormat {
     Webhook,
 }
 
-pub(crate) fn read(value: &str) -> Result<Vec<NotificationTarget>, Refusal> {
+pub(crate) fn parse(value: &str) -> Result<Vec<NotificationTarget>, Refusal> {
     let are_valid = |targets: &Vec<NotificationTarget>| {
         let mut names = BTreeSet::new();
         targets.iter().all(|target| crate::names::is_dns_label(&target.secret) && names.insert(&target.secret))
@@ -48,19 +48,19 @@ pub(crate) fn read(value: &str) -> Result<Vec<NotificationTarget>, Refusal> {
 }
 
 /// Tells the agent where the files of each target are.
-pub(crate) fn give(given: &mut InheritedVariables, targets: &[NotificationTarget]) {
+pub(crate) fn configure(agent: &mut InheritedVariables, targets: &[NotificationTarget]) {
     if targets.is_empty() {
         return;
     }
-    let configure = |NotificationTarget { format, secret }: &NotificationTarget| {
-        let file = |key: &str| format!("{FOLDER}/{secret}/{key}");
+    let to_json = |NotificationTarget { format, secret }: &NotificationTarget| {
+        let file = |key: &str| format!("{MOUNT_PATH}/{secret}/{key}");
         let secret_file = (*format == NotificationFormat::Webhook).then(|| file("key"));
         json!({ "name": secret, "format": format, "url_file": file("url"), "secret_file": secret_file, "ca_file": file("ca.crt") })
     };
-    given
+    agent
         .env
-        .push(json!({ "name": pod_env::NOTIFICATIONS, "value": targets.iter().map(configure).collect::<Value>().to_string() }));
-    given.mounts.push(json!({ "name": VOLUME, "mountPath": FOLDER, "readOnly": true }));
+        .push(json!({ "name": pod_env::NOTIFICATIONS, "value": targets.iter().map(to_json).collect::<Value>().to_string() }));
+    agent.mounts.push(json!({ "name": VOLUME, "mountPath": MOUNT_PATH, "readOnly": true }));
 }
 
 /// The Secrets are optional, because a missing one must not keep the database from starting.
@@ -80,9 +80,9 @@ mod tests {
     #[test]
     fn targets_that_the_agent_would_refuse_are_refused() {
         let slack = |secret: &str| json!({ "format": "slack", "secret": secret });
-        assert!(read(&json!([slack("a"), slack("b")]).to_string()).is_ok());
+        assert!(parse(&json!([slack("a"), slack("b")]).to_string()).is_ok());
         for wrong in [json!([slack("a"), slack("a")]), json!([slack("../a")]), slack("a"), json!([{ "secret": "a" }])] {
-            assert!(read(&wrong.to_string()).is_err(), "{wrong}");
+            assert!(parse(&wrong.to_string()).is_err(), "{wrong}");
         }
     }
 }

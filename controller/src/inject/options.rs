@@ -4,7 +4,6 @@ use serde_json::{Value, json};
 
 use super::annotations::SlicePort;
 
-/// Options of the injection.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Options {
     /// Image with the agent.
@@ -13,11 +12,11 @@ pub struct Options {
     pub pull_policy: String,
     /// Resources of the containers that are added. Fixed limits, so that a pod under a quota is admitted.
     pub resources: Value,
-    /// What the slice names where the pod says nothing.
+    /// The default port in the primary's EndpointSlice.
     pub slice_port: SlicePort,
-    /// Least termination grace, seconds: switchover, stop, and some to spare.
+    /// The minimum termination grace period: enough for a switchover and a shutdown, with a margin.
     pub grace_seconds: i64,
-    /// How often kube-proxies carry out changes, seconds (`minSyncPeriod`); `None`: as Kubernetes does.
+    /// kube-proxy's `minSyncPeriod`. `None` means the Kubernetes default.
     pub proxies_sync_seconds: Option<u16>,
     /// Whether Kubernetes gives each pod a user (OpenShift), so that a pod template may have none.
     pub assigns_users: bool,
@@ -25,10 +24,8 @@ pub struct Options {
     pub version: String,
 }
 
-// === impl Options ===
-
 impl Options {
-    /// Options for `image`, everything else as usual.
+    /// The default options for `image`.
     #[must_use]
     pub fn new(image: &str) -> Self {
         Self {

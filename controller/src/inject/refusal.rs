@@ -1,90 +1,53 @@
-//! Why a pod is not injected, and what to do about it. Each text names the thing and the remedy.
+//! Why a pod is not injected. Each message names the problem and the remedy.
 
 use regent_core::server_settings::BadServerSetting;
 
 use crate::names::BadClusterName;
 
-/// A pod that asks for injection and cannot have it.
+/// Why a pod that requests injection is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The object is no pod that this version understands.
     #[error("the pod cannot be read: {0}")]
     Unreadable(String),
-    /// Not of a StatefulSet: no stable name, no volume of its own.
+    /// Other pods have no stable name and no volume of their own.
     #[error(
         "only pods of a StatefulSet can be members: move the label regent.dev/inject to a StatefulSet's pod template, or \
          remove it"
     )]
     NotOfStatefulSet,
-    /// The cluster cannot have this name.
     #[error(transparent)]
     ClusterName(#[from] BadClusterName),
-    /// No container looks like a database.
     #[error(
         "no container runs a known database image ({images}): remove the label regent.dev/inject, or add the annotations \
          regent.dev/container (its name), regent.dev/engine (mysql, mariadb or postgres) and regent.dev/entrypoint (JSON, for \
          example [\"mysqld\"])"
     )]
-    NoDatabaseContainer {
-        /// The images that there are.
-        images: String,
-    },
-    /// The annotation names no container.
+    NoDatabaseContainer { images: String },
     #[error("the annotation regent.dev/container names '{name}', and the pod has only: {containers}")]
-    NoSuchContainer {
-        /// What it names.
-        name: String,
-        /// What there is.
-        containers: String,
-    },
-    /// Several containers may be meant.
+    NoSuchContainer { name: String, containers: String },
     #[error("several containers may be the database ({containers}): select one with the annotation regent.dev/container")]
-    SeveralCandidates {
-        /// Their names.
-        containers: String,
-    },
-    /// The image's entrypoint is not known.
+    SeveralCandidates { containers: String },
     #[error(
         "container '{container}' runs {image}, whose entrypoint is not known: add the annotations regent.dev/engine (mysql, \
          mariadb or postgres), regent.dev/entrypoint (JSON: the server binary and its first arguments, for example \
          [\"mysqld\"]) and regent.dev/data-dir (the image's data directory)"
     )]
-    UnknownImage {
-        /// The container.
-        container: String,
-        /// Its image.
-        image: String,
-    },
-    /// Something else than the server is started.
+    UnknownImage { container: String, image: String },
     #[error(
         "container '{container}' starts {command}, which is not a known server: set the annotation regent.dev/entrypoint \
          (JSON: the server binary and its first arguments)"
     )]
-    UnknownCommand {
-        /// The container.
-        container: String,
-        /// Its command and arguments.
-        command: String,
-    },
-    /// The arguments need a value that the pod itself does not tell.
+    UnknownCommand { container: String, command: String },
     #[error(
         "the arguments of container '{container}' use $({variable}), which comes from a Secret, a ConfigMap or a field: write \
          the value itself there, or as a literal variable"
     )]
-    HiddenVariable {
-        /// The container.
-        container: String,
-        /// The variable.
-        variable: String,
-    },
-    /// An annotation that cannot be obeyed.
+    HiddenVariable { container: String, variable: String },
     #[error("the annotation {name} is '{value}': {wanted}")]
     BadAnnotation {
-        /// Which.
         name: &'static str,
-        /// What it says.
         value: String,
-        /// What it should say.
+        /// A hint at valid values.
         wanted: String,
     },
     /// The agent would refuse to start such a server.
@@ -97,21 +60,21 @@ pub enum Refusal {
          the annotation regent.dev/existing-data: leave to the pod template"
     )]
     ExistingData,
-    /// A running cluster would become servers that know nothing of one another.
+    /// The members of a running cluster would become standalone servers.
     #[error(
         "cannot remove the label regent.dev/inject while the cluster runs: its pods would restart as standalone servers on \
          their pre-Regent data and accept writes alongside the cluster; if that is intended, scale the StatefulSet to 0 (its \
          persistentVolumeClaimRetentionPolicy must not delete the volumes), remove the label, and scale it up"
     )]
     LeavesRegent,
-    /// The same of a cluster that began with the database that was there.
+    /// Like `LeavesRegent`, for a cluster that adopted an existing database.
     #[error(
         "cannot remove the label regent.dev/inject while the cluster runs: the old server would not find its data, which \
          Regent has adopted; scale to one replica and set the annotation regent.dev/existing-data: return on the pod template; \
          once that pod runs, the data is back and you can remove the label and the annotation"
     )]
     LeavesAdopted,
-    /// Which of them should the cluster begin with?
+    /// With several servers, it is unclear which data is authoritative.
     #[error(
         "regent.dev/existing-data: {wish} needs a single server, and this StatefulSet has {replicas}: scale it to 1 first, \
          keeping the server with the authoritative data, and scale up afterwards"
@@ -119,7 +82,6 @@ pub enum Refusal {
     SeveralServers {
         /// `adopt` or `return`.
         wish: &'static str,
-        /// How many there are.
         replicas: i64,
     },
     /// Members of a running cluster would become those of another.
@@ -127,68 +89,37 @@ pub enum Refusal {
         "the name of the cluster (label regent.dev/cluster of the pod template) would change from '{from}' to '{to}' while it \
          runs: its pods would restart with different passwords and hang; keep the name"
     )]
-    Renamed {
-        /// As it is.
-        from: String,
-        /// As it would be.
-        to: String,
-    },
-    /// Members are told apart by their pods' addresses.
+    Renamed { from: String, to: String },
     #[error(
         "hostNetwork is set: remove it; members are told apart by their pods' addresses, and ports of two members on one node \
          would collide"
     )]
     HostNetwork,
-    /// Nothing keeps the data.
     #[error(
         "container '{container}' has no volume at {data}: add a volumeClaimTemplate and mount it there, or set the annotation \
          regent.dev/data-dir to the data directory"
     )]
     NoDataVolume {
-        /// The container.
         container: String,
-        /// Where it should be.
+        /// The data directory.
         data: String,
     },
-    /// The volume goes with the pod, or cannot be written.
+    /// The volume is ephemeral or read-only.
     #[error("the data of container '{container}' is on volume '{volume}', which {why}: use a volumeClaimTemplate")]
-    UnfitDataVolume {
-        /// The container.
-        container: String,
-        /// The volume.
-        volume: String,
-        /// What is wrong with it.
-        why: &'static str,
-    },
-    /// Nobody says who the server runs as.
+    UnfitDataVolume { container: String, volume: String, why: &'static str },
     #[error(
         "the user of container '{container}' is unknown: set securityContext.runAsUser to the user of the database in its image"
     )]
-    NoUser {
-        /// The container.
-        container: String,
-    },
-    /// As root.
+    NoUser { container: String },
     #[error(
         "container '{container}' runs as root: set securityContext.runAsUser to the user of the database in its image, or \
          remove runAsUser: 0 for a known image"
     )]
-    Root {
-        /// The container.
-        container: String,
-    },
-    /// A port of the agent is taken.
+    Root { container: String },
     #[error("container '{container}' uses port {port}, which the agent needs: move it to another port")]
-    PortTaken {
-        /// Whose.
-        container: String,
-        /// Which.
-        port: i32,
-    },
-    /// The StatefulSet of a witness lacks something.
+    PortTaken { container: String, port: i32 },
     #[error("the StatefulSet of a witness needs {0} (docs/kubernetes/witness.md)")]
     Witness(&'static str),
-    /// A name of ours is taken.
     #[error(
         "the pod has a {what} named '{name}' that Regent did not create, or that remains from a partly removed injection: \
          rename or remove it"
@@ -196,15 +127,12 @@ pub enum Refusal {
     NameTaken {
         /// Container or volume.
         what: &'static str,
-        /// Its name.
         name: String,
     },
 }
 
-// === impl Refusal ===
-
 impl Refusal {
-    /// One word for Events and metrics.
+    /// The reason code for Events and metrics.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         match self {

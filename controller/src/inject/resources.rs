@@ -2,9 +2,9 @@
 
 use serde_json::{Map, Value, json};
 
-/// Least of an agent whose limit is what it asks for, millionths: its lease is renewed in time under load.
-const ENOUGH_CPU: i128 = 250_000;
-const ENOUGH_MEMORY: i128 = 1_000_000 << 27;
+/// The minimum for an agent in a `Guaranteed` pod, in millionths, so that it renews its lease in time under load.
+const MIN_CPU: i128 = 250_000;
+const MIN_MEMORY: i128 = 1_000_000 << 27;
 
 const UNITS: [(&str, i128); 15] = [
     ("n", 0),
@@ -24,56 +24,55 @@ const UNITS: [(&str, i128); 15] = [
     ("Ei", 1_000_000 << 60),
 ];
 
-/// `wanted`, for the pod of `spec`. The class `Guaranteed` asks of every container that its requests are its limits; who sized a database
-/// so did it for the order in which pods are evicted, and for processors of its own. `routes`: clients come through the agent, and it may
-/// need all that it is allowed.
-pub(crate) fn fit(spec: &Value, wanted: &Value, routes: bool) -> Value {
+/// Adjusts `wanted` so that a `Guaranteed` pod keeps its class, and thus its eviction order and dedicated CPUs: requests must
+/// equal limits. `full_cpu`: the container may need its whole CPU limit, as an agent that routes clients does.
+pub(crate) fn fit(spec: &Value, wanted: &Value, full_cpu: bool) -> Value {
     if !is_guaranteed(spec) {
         return wanted.clone();
     }
     let (requests, limits) = (&wanted["requests"], &wanted["limits"]);
-    let asked = |name: &str, least: i128| amount(&requests[name]).unwrap_or(0).max(least);
+    let requested = |name: &str, min: i128| amount(&requests[name]).unwrap_or(0).max(min);
     let cpu = match amount(&limits["cpu"]) {
-        Some(limit) if routes => limit,
-        limit => asked("cpu", ENOUGH_CPU).min(limit.unwrap_or(i128::MAX)),
+        Some(limit) if full_cpu => limit,
+        limit => requested("cpu", MIN_CPU).min(limit.unwrap_or(i128::MAX)),
     };
-    let memory = amount(&limits["memory"]).unwrap_or_else(|| asked("memory", ENOUGH_MEMORY));
-    let mut same = wanted.clone();
+    let memory = amount(&limits["memory"]).unwrap_or_else(|| requested("memory", MIN_MEMORY));
+    let mut fitted = wanted.clone();
     for kind in ["requests", "limits"] {
-        same[kind]["cpu"] = json!(quantity(cpu));
-        same[kind]["memory"] = json!(quantity(memory));
+        fitted[kind]["cpu"] = json!(quantity(cpu));
+        fitted[kind]["memory"] = json!(quantity(memory));
     }
-    same
+    fitted
 }
 
-/// A pod with resources of its own must allow what its containers ask for together, and each of them alone: they grow by what is `added`.
+/// Raises pod-level resources by `added`. They must cover the sum of the containers' requests and each container's limit.
 pub(crate) fn raise(spec: &mut Value, added: &Value) {
     for kind in ["requests", "limits"] {
-        let Some(of_pod) = spec["resources"][kind].as_object().cloned() else { continue };
-        let sum = |(name, own): (&String, &Value)| {
-            // What only one of them says counts for both: a pod may not ask for more than it is allowed.
-            let more = [kind, "limits", "requests"].into_iter().find_map(|kind| amount(&added[kind][name]))?;
-            Some((name.clone(), json!(quantity(amount(own)? + more))))
+        let Some(totals) = spec["resources"][kind].as_object().cloned() else { continue };
+        let sum = |(name, total): (&String, &Value)| {
+            // A lone request or limit counts for both, because the pod's request must not exceed its limit.
+            let extra = [kind, "limits", "requests"].into_iter().find_map(|kind| amount(&added[kind][name]))?;
+            Some((name.clone(), json!(quantity(amount(total)? + extra))))
         };
-        let mut raised = of_pod.clone();
-        raised.extend(of_pod.iter().filter_map(sum).collect::<Map<String, Value>>());
+        let mut raised = totals.clone();
+        raised.extend(totals.iter().filter_map(sum).collect::<Map<String, Value>>());
         spec["resources"][kind] = Value::Object(raised);
     }
 }
 
-/// As the kubelet classes pods.
+/// Follows the kubelet's QoS classification.
 fn is_guaranteed(spec: &Value) -> bool {
-    let says = |resources: &Value| {
+    let is_set = |resources: &Value| {
         ["requests", "limits"].iter().any(|kind| resources[kind].as_object().is_some_and(|all| !all.is_empty()))
     };
-    if says(&spec["resources"]) {
+    if is_set(&spec["resources"]) {
         return is_fixed(&spec["resources"]);
     }
     let lists = ["containers", "initContainers"].map(|list| spec[list].as_array().map(Vec::as_slice).unwrap_or_default());
     lists.concat().iter().all(|container| is_fixed(&container["resources"]))
 }
 
-/// Whether limits are there, and nothing less is asked for. What is not asked for is as its limit.
+/// Whether limits are set and the requests equal them. A missing request defaults to its limit.
 fn is_fixed(resources: &Value) -> bool {
     ["cpu", "memory"].iter().all(|name| {
         let limit = amount(&resources["limits"][name]).filter(|limit| *limit > 0);
@@ -81,24 +80,24 @@ fn is_fixed(resources: &Value) -> bool {
     })
 }
 
-/// Bytes that a quantity of Kubernetes means.
+/// Parses a Kubernetes quantity into bytes.
 pub(crate) fn bytes(quantity: &str) -> Option<u64> {
     u64::try_from(amount(&Value::from(quantity))? / 1_000_000).ok()
 }
 
-/// A quantity of Kubernetes, in millionths; `None` for what is none, or is written with an exponent.
+/// Parses a Kubernetes quantity into millionths. `None` if it is invalid or has an exponent.
 pub(super) fn amount(quantity: &Value) -> Option<i128> {
     let text = quantity.as_str().map_or_else(|| quantity.to_string(), str::to_owned);
     let (number, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len()));
     let factor = if unit.is_empty() { 1_000_000 } else { UNITS.iter().find(|(name, _)| *name == unit)?.1 };
-    let (whole, part) = number.split_once('.').unwrap_or((number, ""));
-    // Nobody means more than nine digits.
-    let part = &part[..part.len().min(9)];
-    let digits: i128 = format!("{whole}{part}").parse().ok()?;
-    digits.checked_mul(factor).map(|product| product / 10_i128.pow(u32::try_from(part.len()).unwrap_or(0)))
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    // More than nine decimal places are insignificant.
+    let fraction = &fraction[..fraction.len().min(9)];
+    let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
+    digits.checked_mul(factor).map(|product| product / 10_i128.pow(u32::try_from(fraction.len()).unwrap_or(0)))
 }
 
-/// In the largest unit that says it in whole numbers.
+/// Formats a quantity in the largest unit that gives a whole number.
 fn quantity(millionths: i128) -> String {
     let binary = ["Gi", "Mi", "Ki"].into_iter().filter_map(|name| UNITS.iter().find(|(unit, _)| *unit == name));
     let found = binary
@@ -132,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_are_written_so_that_people_can_read_them() {
+    fn sums_are_formatted_in_readable_units() {
         let sum = |a, b| quantity(amount(&json!(a)).unwrap() + amount(&json!(b)).unwrap());
         assert_eq!(
             [sum("2", "50m"), sum("1", "1"), sum("4Gi", "64Mi"), sum("1G", "64Mi")],

@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 
 use crate::names;
 
-/// The first pod that the StatefulSet `set` makes.
 #[must_use]
 pub fn first_pod(set: &Value) -> Value {
     let name = set["metadata"]["name"].as_str().unwrap_or("set");
@@ -19,19 +18,19 @@ pub fn first_pod(set: &Value) -> Value {
     pod["kind"] = json!("Pod");
     pod["metadata"]["name"] = json!(format!("{name}-0"));
     pod["metadata"]["labels"][names::INJECT] = json!(names::ENABLED);
-    // The API server wants one, also of what is only tried.
+    // The API server requires an owner UID even in a dry run.
     let uid = set["metadata"]["uid"].as_str().unwrap_or("00000000-0000-0000-0000-000000000000");
     let owner = json!({ "apiVersion": "apps/v1", "kind": "StatefulSet", "name": name, "uid": uid, "controller": true });
     pod["metadata"]["ownerReferences"] = json!([owner]);
     let claims = set["spec"]["volumeClaimTemplates"].as_array().cloned().unwrap_or_default();
     let claimed = |volume: &Value| claims.iter().any(|claim| claim["metadata"]["name"] == volume["name"]);
     let mut volumes = pod["spec"]["volumes"].as_array().cloned().unwrap_or_default();
-    // A claim takes the place of a volume of its name.
+    // A claim template replaces a volume of the same name.
     volumes.retain(|volume| !claimed(volume));
     volumes.extend(claims.iter().map(|claim| {
         let volume = &claim["metadata"]["name"];
-        let full = format!("{}-{name}-0", volume.as_str().unwrap_or_default());
-        json!({ "name": volume, "persistentVolumeClaim": { "claimName": full } })
+        let claim_name = format!("{}-{name}-0", volume.as_str().unwrap_or_default());
+        json!({ "name": volume, "persistentVolumeClaim": { "claimName": claim_name } })
     }));
     pod["spec"]["volumes"] = json!(volumes);
     if let Some(service) = set["spec"]["serviceName"].as_str() {

@@ -1,20 +1,20 @@
-//! A table of pods as charts and people write them, each refusal by name, and the property that a second look changes nothing.
+//! Injection tests: typical pods from charts and users, each refusal, and idempotence.
 #![allow(clippy::unwrap_used, reason = "in a test a panic is the message")]
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::{Injection, KNOWN, Options, Refusal, inject, trial};
+use super::{Injection, KNOWN, Options, Refusal, inject, verifier_pod};
 
 mod backups;
-mod move_in;
-mod older;
+mod client_rules;
+mod migration;
+mod older_image;
+mod pods;
 mod properties;
 mod refusals;
 mod resources;
 mod reviews;
-mod rules;
-mod shapes;
 mod tenant_text;
 mod users;
 
@@ -65,8 +65,8 @@ fn database(pod: &Value) -> &Value {
 }
 
 fn agent(pod: &Value) -> &Value {
-    let first = pod["spec"]["initContainers"].as_array().unwrap();
-    first.iter().find(|container| container["name"] == "regent-agent").unwrap()
+    let inits = pod["spec"]["initContainers"].as_array().unwrap();
+    inits.iter().find(|container| container["name"] == "regent-agent").unwrap()
 }
 
 fn env<'p>(container: &'p Value, name: &str) -> &'p Value {
@@ -74,10 +74,10 @@ fn env<'p>(container: &'p Value, name: &str) -> &'p Value {
     found.unwrap_or(&Value::Null)
 }
 
-/// The server's program and first arguments, behind the supervisor's own.
-fn program(pod: &Value) -> Vec<&str> {
-    let words: Vec<&str> = database(pod)["command"].as_array().unwrap().iter().map(|word| word.as_str().unwrap()).collect();
-    let split = words.iter().position(|word| *word == "--").unwrap();
-    assert_eq!(words[..2], ["/regent-bin/regent", "supervise"]);
-    words[split + 1..].to_vec()
+/// The server's binary and first arguments, which follow the supervisor's arguments.
+fn server_command(pod: &Value) -> Vec<&str> {
+    let args: Vec<&str> = database(pod)["command"].as_array().unwrap().iter().map(|arg| arg.as_str().unwrap()).collect();
+    let split = args.iter().position(|arg| *arg == "--").unwrap();
+    assert_eq!(args[..2], ["/regent-bin/regent", "supervise"]);
+    args[split + 1..].to_vec()
 }

@@ -1,4 +1,4 @@
-//! The image's own variables: account, password and database that the user already gave, for whoever initialises the cluster.
+//! Passes the image's environment variables (account, password, database) to the agent that bootstraps the cluster.
 
 use k8s_openapi::api::core::v1::{Container, EnvFromSource, VolumeMount};
 use regent_core::pod_env;
@@ -10,133 +10,130 @@ use super::images::Variables;
 pub(super) const OWNER_PASSWORD: &str = "REGENT_APP_OWNER_PASSWORD";
 pub(super) const READER_PASSWORD: &str = "REGENT_APP_READER_PASSWORD";
 
-/// What the agent is given of the user's variables.
+/// What the agent inherits from the database container's variables.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct InheritedVariables {
     /// Entries of the agent's `env`.
     pub(crate) env: Vec<Value>,
-    /// Mounts that files among them need, read-only.
+    /// Read-only mounts for the `_FILE` variables.
     pub(crate) mounts: Vec<Value>,
-    /// What could not be taken over, for the user.
+    /// Warnings about variables that are ignored.
     pub(crate) warnings: Vec<String>,
 }
 
-/// Where the official images and Bitnami's look for scripts of the first start.
+/// Where the official and Bitnami images look for initialization scripts.
 const INIT_SCRIPTS: &str = "/docker-entrypoint-initdb.d";
 
-/// Variables of the official images that are not obeyed, and what to do instead.
+/// Variables of the official images that are ignored, and what to do instead.
 const IGNORED: &[(&str, &str)] = &[
-    ("MYSQL_RANDOM_ROOT_PASSWORD", ROOT),
-    ("MYSQL_ALLOW_EMPTY_PASSWORD", ROOT),
+    ("MYSQL_RANDOM_ROOT_PASSWORD", ROOT_HINT),
+    ("MYSQL_ALLOW_EMPTY_PASSWORD", ROOT_HINT),
     ("MYSQL_ONETIME_PASSWORD", "change the password of root yourself"),
-    ("MARIADB_RANDOM_ROOT_PASSWORD", ROOT),
-    ("MARIADB_ALLOW_EMPTY_ROOT_PASSWORD", ROOT),
-    ("MARIADB_ROOT_PASSWORD_HASH", ROOT),
+    ("MARIADB_RANDOM_ROOT_PASSWORD", ROOT_HINT),
+    ("MARIADB_ALLOW_EMPTY_ROOT_PASSWORD", ROOT_HINT),
+    ("MARIADB_ROOT_PASSWORD_HASH", ROOT_HINT),
     ("MARIADB_PASSWORD_HASH", "give the password itself"),
     ("POSTGRES_INITDB_WALDIR", "the WAL is stored in the data directory"),
     ("POSTGRES_HOST_AUTH_METHOD", "clients always need a password"),
-    ("MYSQL_EXTRA_FLAGS", SETTINGS),
-    ("MARIADB_EXTRA_FLAGS", SETTINGS),
-    ("POSTGRESQL_MAX_CONNECTIONS", SETTINGS),
-    ("POSTGRESQL_SHARED_PRELOAD_LIBRARIES", SETTINGS),
+    ("MYSQL_EXTRA_FLAGS", SETTINGS_HINT),
+    ("MARIADB_EXTRA_FLAGS", SETTINGS_HINT),
+    ("POSTGRESQL_MAX_CONNECTIONS", SETTINGS_HINT),
+    ("POSTGRESQL_SHARED_PRELOAD_LIBRARIES", SETTINGS_HINT),
 ];
 
-/// Switches that Bitnami's charts always set, mostly to `no`: what they would switch on.
+/// Switches that Bitnami's charts always set, mostly to `no`. They cause a warning only when they are on.
 const SWITCHES: &[(&str, &str)] = &[
-    ("POSTGRESQL_ENABLE_TLS", TLS),
-    ("MYSQL_ENABLE_SSL", TLS),
-    ("MARIADB_ENABLE_SSL", TLS),
+    ("POSTGRESQL_ENABLE_TLS", TLS_HINT),
+    ("MYSQL_ENABLE_SSL", TLS_HINT),
+    ("MARIADB_ENABLE_SSL", TLS_HINT),
     ("POSTGRESQL_ENABLE_LDAP", "only the database's own accounts are used"),
 ];
 
-const TLS: &str = "mount the certificate, and name its files by the annotation regent.dev/server-settings (ssl, ssl_cert_file \
+const TLS_HINT: &str = "mount the certificate, and name its files by the annotation regent.dev/server-settings (ssl, ssl_cert_file \
     and ssl_key_file in PostgreSQL, ssl_cert and ssl_key in the others)";
-const SETTINGS: &str = "use the annotation regent.dev/server-settings";
-const ROOT: &str = "a root account exists only if its password is set";
+const SETTINGS_HINT: &str = "use the annotation regent.dev/server-settings";
+const ROOT_HINT: &str = "a root account exists only if its password is set";
 
-/// Takes over what `container` has.
-pub(crate) fn given(container: &Container, variables: &Variables) -> InheritedVariables {
-    let mut given = InheritedVariables::default();
-    let wanted = [
+pub(crate) fn inherit(container: &Container, variables: &Variables) -> InheritedVariables {
+    let mut inherited = InheritedVariables::default();
+    let mapping = [
         (pod_env::APP_USER, variables.user),
         (pod_env::APP_PASSWORD, variables.password),
         (pod_env::APP_DATABASE, variables.database),
         (pod_env::ROOT_PASSWORD, variables.root_password),
         (pod_env::ROOT_HOST, variables.root_host),
         (pod_env::INITDB_ARGS, variables.initdb_args),
-        // Of no image's: accounts beside the application's.
+        // Regent's own variables for the extra accounts.
         (pod_env::APP_OWNER, &[pod_env::APP_OWNER]),
         (OWNER_PASSWORD, &[OWNER_PASSWORD]),
         (pod_env::APP_READER, &[pod_env::APP_READER]),
         (READER_PASSWORD, &[READER_PASSWORD]),
     ];
-    for (ours, theirs) in wanted {
-        given.take(container, ours, theirs);
+    for (target, names) in mapping {
+        inherited.add(container, target, names);
     }
     let ignored = IGNORED.iter().filter(|(name, _)| variable(container, name).is_some());
-    for (name, instead) in ignored.chain(SWITCHES.iter().filter(|(name, _)| is_on(container, name))) {
-        given.warnings.push(format!("{name} is ignored: {instead}"));
+    for (name, hint) in ignored.chain(SWITCHES.iter().filter(|(name, _)| is_on(container, name))) {
+        inherited.warnings.push(format!("{name} is ignored: {hint}"));
     }
-    let below = |mount: &&VolumeMount| {
+    let is_subdir = |mount: &&VolumeMount| {
         let path = mount.mount_path.trim_end_matches('/');
         mount.sub_path.is_none() && path.starts_with(&format!("{INIT_SCRIPTS}/"))
     };
-    for mount in mounts(container).filter(below) {
-        given.warnings.push(format!("scripts in {} are not run: mount them at {INIT_SCRIPTS} itself", mount.mount_path));
+    for mount in mounts(container).filter(is_subdir) {
+        inherited.warnings.push(format!("scripts in {} are not run: mount them at {INIT_SCRIPTS} itself", mount.mount_path));
     }
-    // They run in the database's container: those that the image brings along are found there, too.
-    given.env.push(json!({ "name": pod_env::INIT_SCRIPTS, "value": INIT_SCRIPTS }));
-    given
+    // The scripts run in the database container, so those in the image are found too.
+    inherited.env.push(json!({ "name": pod_env::INIT_SCRIPTS, "value": INIT_SCRIPTS }));
+    inherited
 }
 
 fn mounts(container: &Container) -> impl Iterator<Item = &VolumeMount> {
     container.volume_mounts.iter().flatten()
 }
 
-// === impl InheritedVariables ===
-
 impl InheritedVariables {
-    fn take(&mut self, container: &Container, ours: &str, theirs: &[&str]) {
-        for name in theirs {
+    fn add(&mut self, container: &Container, target: &str, names: &[&str]) {
+        for name in names {
             if let Some(entry) = variable(container, name) {
-                return self.entry(ours, name, entry);
+                return self.add_value(target, name, entry);
             }
             if let Some(entry) = variable(container, &format!("{name}_FILE")) {
-                return self.file(container, ours, name, &entry);
+                return self.add_file(container, target, name, &entry);
             }
         }
-        // Which of them has it is not known here. An entry without a value is left out by the kubelet, and the last one counts:
-        // the first spelling in the last source.
-        for source in theirs.iter().rev().flat_map(|name| from_whole(container, name)) {
-            self.env.push(json!({ "name": ours, "valueFrom": source }));
+        // Which `envFrom` source has the variable is unknown here. The kubelet skips missing keys and the last entry wins, which
+        // is the preferred name in the last source.
+        for source in names.iter().rev().flat_map(|name| env_from_refs(container, name)) {
+            self.env.push(json!({ "name": target, "valueFrom": source }));
         }
     }
 
-    fn entry(&mut self, ours: &str, theirs: &str, mut entry: Value) {
-        let refers = entry["value"].as_str().is_some_and(|value| value.contains("$("));
-        if refers || !entry["valueFrom"]["resourceFieldRef"].is_null() {
-            self.warnings.push(format!("{theirs} refers to other variables and is ignored: set a literal value"));
+    fn add_value(&mut self, target: &str, source: &str, mut entry: Value) {
+        let has_reference = entry["value"].as_str().is_some_and(|value| value.contains("$("));
+        if has_reference || !entry["valueFrom"]["resourceFieldRef"].is_null() {
+            self.warnings.push(format!("{source} refers to other variables and is ignored: set a literal value"));
             return;
         }
         if let Some(Value::String(value)) = entry.get_mut("value") {
             *value = unescape(value);
         }
-        entry["name"] = json!(ours);
+        entry["name"] = json!(target);
         self.env.push(entry);
     }
 
-    fn file(&mut self, container: &Container, ours: &str, theirs: &str, entry: &Value) {
+    fn add_file(&mut self, container: &Container, target: &str, source: &str, entry: &Value) {
         let path = entry["value"].as_str().unwrap_or_default();
         let covers = |mount: &&VolumeMount| path.starts_with(mount.mount_path.trim_end_matches('/'));
         let Some(mount) = mounts(container).filter(covers).max_by_key(|mount| mount.mount_path.len()) else {
-            self.warnings.push(format!("the file in {theirs}_FILE is not on a volume, so it is ignored"));
+            self.warnings.push(format!("the file in {source}_FILE is not on a volume, so it is ignored"));
             return;
         };
-        self.env.push(json!({ "name": format!("{ours}_FILE"), "value": unescape(path) }));
-        self.mount(mount);
+        self.env.push(json!({ "name": format!("{target}_FILE"), "value": unescape(path) }));
+        self.add_mount(mount);
     }
 
-    fn mount(&mut self, mount: &VolumeMount) {
+    fn add_mount(&mut self, mount: &VolumeMount) {
         let mut copy = json!(mount);
         copy["readOnly"] = json!(true);
         if !self.mounts.contains(&copy) {
@@ -157,8 +154,8 @@ fn is_on(container: &Container, name: &str) -> bool {
     value.is_some_and(|value| ["yes", "true", "1"].contains(&value.as_str()))
 }
 
-/// References to `name` in the Secrets and ConfigMaps that are taken as a whole.
-fn from_whole(container: &Container, name: &str) -> Vec<Value> {
+/// Optional references to `name` in each `envFrom` Secret and ConfigMap.
+fn env_from_refs(container: &Container, name: &str) -> Vec<Value> {
     let reference = |source: &EnvFromSource| {
         let key = name.strip_prefix(source.prefix.as_deref().unwrap_or_default())?;
         let secret = source.secret_ref.as_ref().map(|secret| ("secretKeyRef", &secret.name));

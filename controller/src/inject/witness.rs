@@ -10,7 +10,7 @@ use super::agent::{self, AGENT, RAFT, SECRET, SECRET_DIR, STATE_DIR, TOKEN};
 use super::annotations::Annotations;
 use super::facts::Subject;
 use super::variables::InheritedVariables;
-use super::write::{complete, list};
+use super::write::{finalize, list};
 use super::{Options, Refusal, notifications, user};
 use crate::names::{self, ClusterName};
 
@@ -24,16 +24,16 @@ pub(super) fn is_injected(spec: &PodSpec) -> bool {
 
 /// Changes `pod`, which is the JSON of `subject`.
 pub(super) fn write(pod: &mut Value, subject: Subject<'_>, options: &Options) -> Result<(), Refusal> {
-    let (cluster, place) = check(subject, pod["metadata"]["name"].as_str().unwrap_or_default())?;
+    let (cluster, index) = check(subject, pod["metadata"]["name"].as_str().unwrap_or_default())?;
     let annotations = Annotations::parse(subject.annotations)?;
-    let given = variables(&cluster, &annotations)?;
+    let vars = variables(&cluster, &annotations)?;
     pod["metadata"]["labels"][names::CLUSTER] = json!(cluster.as_str());
     pod["metadata"]["annotations"][names::INJECTED_BY] = json!(options.version);
 
     let spec = &mut pod["spec"];
-    let user = subject.spec.security_context.as_ref().and_then(|pod| pod.run_as_user).unwrap_or(user::OWN);
-    let mut agent = agent::container(options, &given.env, &given.mounts, &agent::restricted(user));
-    let placeholder = &mut spec["containers"][place];
+    let user = subject.spec.security_context.as_ref().and_then(|pod| pod.run_as_user).unwrap_or(user::AGENT_UID);
+    let mut agent = agent::container(options, &vars.env, &vars.mounts, &agent::restricted(user));
+    let placeholder = &mut spec["containers"][index];
     if placeholder["resources"].as_object().is_some_and(|resources| !resources.is_empty()) {
         agent["resources"] = placeholder["resources"].take();
     }
@@ -47,15 +47,15 @@ pub(super) fn write(pod: &mut Value, subject: Subject<'_>, options: &Options) ->
     // On a database member's node, one failure would take two of the three votes. A third member is exempt, because it replaces
     // the witness and may need its node.
     let third = format!("{}-2", subject.owner.trim_end_matches(names::WITNESS_SUFFIX));
-    let apart = json!({
+    let anti_affinity = json!({
         "topologyKey": "kubernetes.io/hostname",
         "labelSelector": {
             "matchLabels": { names::CLUSTER: cluster.as_str() },
             "matchExpressions": [{ "key": "statefulset.kubernetes.io/pod-name", "operator": "NotIn", "values": [third] }],
         },
     });
-    list(&mut spec["affinity"]["podAntiAffinity"], "requiredDuringSchedulingIgnoredDuringExecution").push(apart);
-    complete(spec);
+    list(&mut spec["affinity"]["podAntiAffinity"], "requiredDuringSchedulingIgnoredDuringExecution").push(anti_affinity);
+    finalize(spec);
     Ok(())
 }
 
@@ -63,8 +63,8 @@ pub(super) fn write(pod: &mut Value, subject: Subject<'_>, options: &Options) ->
 fn check(Subject { owner, labels, spec, .. }: Subject<'_>, pod: &str) -> Result<(ClusterName, usize), Refusal> {
     let members = owner.strip_suffix(names::WITNESS_SUFFIX);
     let members = members.ok_or(Refusal::Witness("the name of the database's StatefulSet followed by -witness"))?;
-    let place = spec.containers.iter().position(|container| container.name == AGENT);
-    let place = place.ok_or(Refusal::Witness("the placeholder container {name: regent-agent, image: auto}"))?;
+    let index = spec.containers.iter().position(|container| container.name == AGENT);
+    let index = index.ok_or(Refusal::Witness("the placeholder container {name: regent-agent, image: auto}"))?;
     if pod != format!("{owner}-0") {
         return Err(Refusal::Witness("replicas: 1"));
     }
@@ -74,14 +74,14 @@ fn check(Subject { owner, labels, spec, .. }: Subject<'_>, pod: &str) -> Result<
     if spec.host_network == Some(true) {
         return Err(Refusal::HostNetwork);
     }
-    Ok((ClusterName::parse(labels.get(names::CLUSTER).map_or(members, String::as_str))?, place))
+    Ok((ClusterName::parse(labels.get(names::CLUSTER).map_or(members, String::as_str))?, index))
 }
 
 fn variables(cluster: &ClusterName, annotations: &Annotations) -> Result<InheritedVariables, Refusal> {
     let engine = annotations.engine.ok_or(Refusal::Witness("the annotation regent.dev/engine: mysql, mariadb or postgres"))?;
     annotations.check_settings(engine)?;
-    let mut given = InheritedVariables::default();
-    notifications::give(&mut given, &annotations.notifications);
+    let mut vars = InheritedVariables::default();
+    notifications::configure(&mut vars, &annotations.notifications);
     let mut values = vec![
         (VARIABLE, true.to_string()),
         (pod_env::CLUSTER, cluster.to_string()),
@@ -92,11 +92,11 @@ fn variables(cluster: &ClusterName, annotations: &Annotations) -> Result<Inherit
         ("REGENT_LOG_FORMAT", "json".to_owned()),
     ];
     values.extend(annotations.settings.clone().map(|settings| (pod_env::SETTINGS, settings)));
-    given.env = agent::environment(values, &given.env);
-    given.mounts.extend([
+    vars.env = agent::environment(values, &vars.env);
+    vars.mounts.extend([
         json!({ "name": RAFT, "mountPath": STATE_DIR }),
         json!({ "name": SECRET, "mountPath": SECRET_DIR, "readOnly": true }),
-        agent::token(TOKEN),
+        agent::token_mount(TOKEN),
     ]);
-    Ok(given)
+    Ok(vars)
 }

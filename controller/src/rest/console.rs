@@ -5,7 +5,7 @@
 //!                                                     └─► gateway ─► agents: live data and actions
 //! ```
 //!
-//! This process still has no rights. The paths outside `/api/v1` are private to it and the page.
+//! This process still has no permissions. The paths outside `/api/v1` are private to it and the page.
 
 mod oidc;
 mod relay;
@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 
 use super::problem::Problem;
 use super::upstream::Upstream;
-use super::{Rest, bearer, json_reply, read};
+use super::{Rest, bearer, json_reply, read_json};
 use crate::database::audit::now_ms;
 use crate::gateway;
 use crate::http::{Reply, Service, reply};
@@ -37,11 +37,9 @@ const FLOW_MS: u64 = 600_000;
 
 /// Serves the page, its logins and the Database API.
 pub struct Console {
-    /// The Database API.
     pub rest: Rest,
     /// The TLS key, from which every replica derives the same key for sessions.
     pub key_file: PathBuf,
-    /// The way to the gateway.
     pub relay: Relay,
     /// The identity provider, if there is one.
     pub oidc: Option<Oidc>,
@@ -77,9 +75,9 @@ impl Console {
             ("GET", "/api/mode") => json!({ "kubernetes": true, "oidc": self.oidc.is_some() }),
             ("POST", "/api/oidc") => {
                 let (url, flow) = self.oidc()?.begin().await?;
-                json!({ "url": url, "flow": self.seal().await?.close(Purpose::Flow, &flow, now_ms() + FLOW_MS) })
+                json!({ "url": url, "flow": self.seal().await?.encrypt(Purpose::Flow, &flow, now_ms() + FLOW_MS) })
             }
-            ("POST", "/api/session") => self.log_in(&read(request.into_body()).await?.into()).await?,
+            ("POST", "/api/session") => self.log_in(&read_json(request.into_body()).await?.into()).await?,
             ("DELETE", "/api/session") => json!({}),
             _ => {
                 self.open_session(request.headers_mut()).await?;
@@ -96,13 +94,13 @@ impl Console {
     async fn log_in(&self, body: &Value) -> Result<Value, Problem> {
         let (seal, now_ms) = (self.seal().await?, now_ms());
         let text = |name: &str| body[name].as_str().unwrap_or_default().trim();
-        let mut ends_ms = now_ms + SESSION_MS;
+        let mut expires_ms = now_ms + SESSION_MS;
         let login = if body["flow"].is_string() {
             let (flow, _) = seal.open(Purpose::Flow, text("flow"), now_ms)?;
             self.oidc()?.finish(&flow, text("code"), text("state")).await?
         } else if body["renewal"].is_string() {
             let renewal;
-            (renewal, ends_ms) = seal.open(Purpose::Renewal, text("renewal"), now_ms)?;
+            (renewal, expires_ms) = seal.open(Purpose::Renewal, text("renewal"), now_ms)?;
             self.oidc()?.refresh(renewal).await?
         } else {
             oidc::Login { token: text("token").to_owned(), ..oidc::Login::default() }
@@ -115,9 +113,9 @@ impl Console {
             _ => problem,
         })?;
         tracing::info!(user = name, renewal = body["renewal"].is_string(), "Console login");
-        let mut reply = json!({ "name": name, "session": seal.close(Purpose::Session, &login.token, ends_ms) });
+        let mut reply = json!({ "name": name, "session": seal.encrypt(Purpose::Session, &login.token, expires_ms) });
         if let Some(renewal) = login.renewal {
-            reply["renewal"] = json!(seal.close(Purpose::Renewal, &renewal, ends_ms));
+            reply["renewal"] = json!(seal.encrypt(Purpose::Renewal, &renewal, expires_ms));
             reply["renew_in_ms"] = json!(login.lifetime_s.saturating_mul(1000).clamp(2000, SESSION_MS) / 2);
         }
         Ok(reply)

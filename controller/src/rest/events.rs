@@ -12,16 +12,16 @@ use kube::core::WatchEvent;
 use serde_json::{Map, Value};
 use tokio::time::timeout;
 
-use super::answer::database;
 use super::problem::Problem;
+use super::render::database;
 use super::stream_limit::Eviction;
 use super::upstream::Upstream;
 use crate::http::Reply;
 
-/// A line without a meaning shows whether the client is still there.
-const ALIVE: Duration = Duration::from_secs(15);
+/// An empty comment line at this interval detects disconnected clients.
+const KEEPALIVE: Duration = Duration::from_secs(15);
 
-/// Begins with what there is, or after `last`, the id of the last event that the client has had.
+/// Starts with the existing databases, or resumes after the event ID `last`.
 pub(super) async fn stream(
     upstream: Upstream,
     query: &Map<String, Value>,
@@ -30,11 +30,11 @@ pub(super) async fn stream(
 ) -> Result<Reply, Problem> {
     let last = last.and_then(|last| last.to_str().ok());
     let events = Box::pin(upstream.watch(query, last).await?.take_until(eviction));
-    let texts = stream::unfold(events, |mut events| async move {
+    let frames = stream::unfold(events, |mut events| async move {
         let text = loop {
-            match timeout(ALIVE, events.next()).await {
+            match timeout(KEEPALIVE, events.next()).await {
                 Err(_) => break ":\n\n".to_owned(),
-                Ok(Some(Ok(event))) => match text(event) {
+                Ok(Some(Ok(event))) => match format_event(event) {
                     Some(text) => break text,
                     None => continue,
                 },
@@ -43,19 +43,19 @@ pub(super) async fn stream(
         };
         Some((Ok::<_, Infallible>(Frame::data(Bytes::from(text))), events))
     });
-    let mut answer = Reply::new(StreamBody::new(texts).boxed_unsync());
-    *answer.status_mut() = StatusCode::OK;
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-    Ok(answer)
+    let mut reply = Reply::new(StreamBody::new(frames).boxed_unsync());
+    *reply.status_mut() = StatusCode::OK;
+    reply.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+    Ok(reply)
 }
 
-/// JSON has no line breaks outside of strings, and none inside.
-fn text(event: WatchEvent<Value>) -> Option<String> {
+/// Compact JSON has no raw line breaks, so the data is always one line.
+fn format_event(event: WatchEvent<Value>) -> Option<String> {
     let (name, object) = match event {
         WatchEvent::Added(object) | WatchEvent::Modified(object) => ("changed", object),
         WatchEvent::Deleted(object) => ("removed", object),
         WatchEvent::Bookmark(mark) => return Some(format!("id: {}\n:\n\n", mark.metadata.resource_version)),
-        // What the client knew last is too old: it begins anew.
+        // The client's last event ID is too old, so it must start over.
         WatchEvent::Error(_) => return Some("event: expired\nid:\ndata: {}\n\n".to_owned()),
     };
     let id = object["metadata"]["resourceVersion"].as_str()?.to_owned();
@@ -69,9 +69,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_is_one_line_of_data_whatever_it_says() {
+    fn event_data_is_one_line_even_with_line_breaks_in_values() {
         let object = json!({ "metadata": { "name": "shop", "resourceVersion": "7" }, "status": { "says": "a\n\nevent: x" } });
-        let text = text(WatchEvent::Modified(object)).unwrap();
+        let text = format_event(WatchEvent::Modified(object)).unwrap();
         assert!(text.starts_with("event: changed\nid: 7\ndata: {") && text.lines().count() == 4, "{text}");
     }
 }

@@ -1,4 +1,4 @@
-//! The description of this API, made from the types of the kinds: it cannot say anything else than `kubectl explain`.
+//! The OpenAPI description. It is generated from the CRD types, so it always agrees with `kubectl explain`.
 
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
@@ -6,24 +6,24 @@ use serde_json::{Map, Value, json};
 use crate::database::backup::BackupState;
 use crate::database::kind::{DatabaseSpec, DatabaseStatus, Recovery};
 
-/// One request: path, method, what it does, the schema of its body, the status of success, the schema of the answer.
-type Line = (&'static str, &'static str, &'static str, Option<&'static str>, u16, &'static str);
+/// Path, method, summary, request schema, success status and response schema.
+type Endpoint = (&'static str, &'static str, &'static str, Option<&'static str>, u16, &'static str);
 
-const ONE: &str = "/api/v1/databases/{namespace}/{name}";
+const ITEM: &str = "/api/v1/databases/{namespace}/{name}";
 
-const LINES: [Line; 15] = [
+const ENDPOINTS: [Endpoint; 15] = [
     ("/api/v1/databases", "get", "List the databases that you may see.", None, 200, "Databases"),
     ("/api/v1/databases", "post", "Create a database. Idempotent.", Some("NewDatabase"), 201, "Database"),
-    (ONE, "get", "Get a database and its status.", None, 200, "Database"),
+    (ITEM, "get", "Get a database and its status.", None, 200, "Database"),
     (
-        ONE,
+        ITEM,
         "patch",
         "Change fields (RFC 7396). With If-Match, only if the database is unchanged.",
         Some("DatabaseSpec"),
         200,
         "Database",
     ),
-    (ONE, "delete", "Delete the database, if `protected` is false. Volumes and backups are retained.", None, 202, "Message"),
+    (ITEM, "delete", "Delete the database, if `protected` is false. Volumes and backups are retained.", None, 202, "Message"),
     ("/connection", "get", "Get connection details. Needs permission to read Secrets.", None, 200, "Connection"),
     ("/backups", "get", "List backups and the point-in-time recovery window.", None, 200, "MadeBackups"),
     ("/backups", "post", "Start a backup, or a volume snapshot with `method: snapshot`.", Some("Name"), 201, "MadeBackup"),
@@ -50,15 +50,15 @@ const LINES: [Line; 15] = [
     ("/openapi.json", "get", "This description.", None, 200, "Message"),
 ];
 
-/// OpenAPI 3.1, whose schemas are JSON Schema as it is.
+/// OpenAPI 3.1, which uses JSON Schema unchanged.
 pub(super) fn document() -> Value {
     let mut paths = Map::new();
-    for line in &LINES {
-        let (path, method, ..) = *line;
-        let below = !path.starts_with("/api") && path != "/openapi.json";
-        let path = if below { format!("{ONE}{path}") } else { path.to_owned() };
+    for endpoint in &ENDPOINTS {
+        let (path, method, ..) = *endpoint;
+        let is_relative = !path.starts_with("/api") && path != "/openapi.json";
+        let path = if is_relative { format!("{ITEM}{path}") } else { path.to_owned() };
         let entry = paths.entry(path.clone()).or_insert_with(|| json!({}));
-        entry[method] = operation(&path, line);
+        entry[method] = operation(&path, endpoint);
     }
     json!({
         "openapi": "3.1.0",
@@ -73,26 +73,26 @@ pub(super) fn document() -> Value {
     })
 }
 
-fn operation(path: &str, (_, method, does, body, status, answer): &Line) -> Value {
+fn operation(path: &str, (_, method, summary, body, status, response): &Endpoint) -> Value {
     let reference = |name: &str| json!({ "$ref": format!("#/components/schemas/{name}") });
     let kind = if path == "/api/v1/events" { "text/event-stream" } else { "application/json" };
-    let text = |place: &str, name: &str, needed: bool| json!({ "in": place, "name": name, "required": needed, "schema": { "type": "string" } });
+    let param = |location: &str, name: &str, required: bool| json!({ "in": location, "name": name, "required": required, "schema": { "type": "string" } });
     let mut parameters: Vec<Value> = ["namespace", "name"]
         .into_iter()
         .filter(|name| path.contains(&format!("{{{name}}}")))
-        .map(|name| text("path", name, true))
+        .map(|name| param("path", name, true))
         .collect();
     match (path, *method) {
         ("/api/v1/databases", "get") => {
-            parameters.extend(["namespace", "limit", "continue"].map(|name| text("query", name, false)))
+            parameters.extend(["namespace", "limit", "continue"].map(|name| param("query", name, false)))
         }
         ("/api/v1/events", _) => {
-            parameters.extend([text("query", "namespace", false), text("header", "Last-Event-ID", false)]);
+            parameters.extend([param("query", "namespace", false), param("header", "Last-Event-ID", false)]);
         }
-        (_, "get") if path.ends_with("/connection") => parameters.push(text("query", "account", false)),
-        (ONE, "patch") => parameters.push(text("header", "If-Match", false)),
+        (_, "get") if path.ends_with("/connection") => parameters.push(param("query", "account", false)),
+        (ITEM, "patch") => parameters.push(param("header", "If-Match", false)),
         (_, "post") if path != "/api/v1/databases" && !path.ends_with("/restore") => {
-            parameters.push(text("header", "Idempotency-Key", false));
+            parameters.push(param("header", "Idempotency-Key", false));
         }
         _ => {}
     }
@@ -100,10 +100,10 @@ fn operation(path: &str, (_, method, does, body, status, answer): &Line) -> Valu
         parameters.push(json!({ "in": "query", "name": "dryRun", "required": false, "schema": { "type": "boolean" } }));
     }
     let mut operation = json!({
-        "summary": does,
+        "summary": summary,
         "parameters": parameters,
         "responses": {
-            status.to_string(): { "description": "Done.", "content": { kind: { "schema": reference(answer) } } },
+            status.to_string(): { "description": "Done.", "content": { kind: { "schema": reference(response) } } },
             "default": { "description": "The error and its remedy.", "content": { "application/problem+json": { "schema": reference("Problem") } } },
         },
     });
@@ -115,7 +115,7 @@ fn operation(path: &str, (_, method, does, body, status, answer): &Line) -> Valu
 
 fn schemas() -> Map<String, Value> {
     let mut generator =
-        SchemaSettings::draft2020_12().with(|made| made.definitions_path = "/components/schemas".into()).into_generator();
+        SchemaSettings::draft2020_12().with(|settings| settings.definitions_path = "/components/schemas".into()).into_generator();
     let types = [
         ("DatabaseSpec", generator.subschema_for::<DatabaseSpec>()),
         ("DatabaseStatus", generator.subschema_for::<DatabaseStatus>()),
@@ -123,18 +123,18 @@ fn schemas() -> Map<String, Value> {
         ("Recovery", generator.subschema_for::<Recovery>()),
     ];
     let mut schemas = generator.take_definitions(true);
-    // Those that stand for themselves are no definitions.
+    // Inlined schemas are missing from the definitions.
     for (name, schema) in types {
         schemas.entry(name).or_insert_with(|| schema.into());
     }
     let text = || json!({ "type": "string" });
     let reference = |name: &str| json!({ "$ref": format!("#/components/schemas/{name}") });
     let list = |name: &str| json!({ "type": "array", "items": reference(name) });
-    let place = json!({ "name": text(), "namespace": text() });
+    let names = json!({ "name": text(), "namespace": text() });
     for (name, schema) in [
         (
             "NewDatabase",
-            json!({ "allOf": [reference("DatabaseSpec"), { "type": "object", "required": ["name", "namespace"], "properties": place }] }),
+            json!({ "allOf": [reference("DatabaseSpec"), { "type": "object", "required": ["name", "namespace"], "properties": names }] }),
         ),
         (
             "Database",
@@ -214,18 +214,18 @@ mod tests {
     }
 
     #[test]
-    fn every_path_that_is_described_is_answered_and_every_schema_is_there() {
+    fn every_documented_path_is_routed_and_every_schema_reference_resolves() {
         let document = document();
         let mut count = 0;
         for (path, methods) in document["paths"].as_object().unwrap() {
             for method in methods.as_object().unwrap().keys() {
-                let asked = path.replace("{namespace}", "prod").replace("{name}", "shop");
+                let url = path.replace("{namespace}", "prod").replace("{name}", "shop");
                 let method = Method::from_bytes(method.to_ascii_uppercase().as_bytes()).unwrap();
-                assert!(route::find(&method, &asked).is_ok(), "{method} {path}");
+                assert!(route::find(&method, &url).is_ok(), "{method} {path}");
                 count += 1;
             }
         }
-        assert_eq!(count, LINES.len());
+        assert_eq!(count, ENDPOINTS.len());
         let mut all = Vec::new();
         references(&document, &mut all);
         for reference in all {

@@ -9,17 +9,14 @@ use serde_json::json;
 use crate::client::ApiError;
 use crate::http::{Reply, reply};
 
-/// A request that was not fulfilled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Problem {
     status: StatusCode,
     detail: String,
     remedy: &'static str,
-    /// Methods that the path has.
+    /// The `Allow` header of a 405 reply.
     allows: Option<&'static str>,
 }
-
-// === impl Problem ===
 
 impl Problem {
     pub(crate) fn new(status: StatusCode, detail: &str, remedy: &'static str) -> Self {
@@ -50,8 +47,8 @@ impl Problem {
             "type": "about:blank", "title": self.status.canonical_reason(), "status": self.status.as_u16(),
             "detail": self.detail, "remedy": self.remedy,
         });
-        let mut answer = reply(self.status, "application/problem+json", body.to_string());
-        let headers = answer.headers_mut();
+        let mut response = reply(self.status, "application/problem+json", body.to_string());
+        let headers = response.headers_mut();
         if self.status == StatusCode::UNAUTHORIZED {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
@@ -59,14 +56,14 @@ impl Problem {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("5"));
         }
         match self.allows {
-            Some(methods) => super::allowing(answer, methods),
-            None => answer,
+            Some(methods) => super::with_allow(response, methods),
+            None => response,
         }
     }
 }
 
 impl From<ApiError> for Problem {
-    /// The API server's own words say which field or which right it is about.
+    /// Keeps the API server's message, which names the field or permission.
     fn from(error: ApiError) -> Self {
         let Some(code) = error.code() else {
             let status = match error {
@@ -76,7 +73,7 @@ impl From<ApiError> for Problem {
             tracing::warn!(%error, "cannot send the request to the API server");
             return Self::new(status, "the API server does not answer", "check whether the request took effect, then retry");
         };
-        let words = match &error {
+        let detail = match &error {
             ApiError::Kube { source, .. } => match &**source {
                 kube::Error::Api(status) => status.message.clone(),
                 other => other.to_string(),
@@ -85,10 +82,12 @@ impl From<ApiError> for Problem {
         };
         let remedy = match code {
             401 => "the token is invalid or expired: get a new one",
-            403 if words.contains("exceeded quota") => "ask for a larger quota, or delete what is not needed",
-            403 if words.contains("status unknown for quota") => "Kubernetes has not counted a new quota yet: retry in 5 minutes",
-            403 if words.contains("resource \"secrets\"") => "ask for the role regent-admin in this namespace",
-            403 if words.contains(" cannot ") && words.contains(" resource ") => {
+            403 if detail.contains("exceeded quota") => "ask for a larger quota, or delete what is not needed",
+            403 if detail.contains("status unknown for quota") => {
+                "Kubernetes has not counted a new quota yet: retry in 5 minutes"
+            }
+            403 if detail.contains("resource \"secrets\"") => "ask for the role regent-admin in this namespace",
+            403 if detail.contains(" cannot ") && detail.contains(" resource ") => {
                 "ask for the role regent-edit in this namespace, or regent-view for reading"
             }
             403 => "a policy of this cluster forbids it for all users: its message says what to change",
@@ -97,6 +96,6 @@ impl From<ApiError> for Problem {
             429 | 500.. => "retry in a few seconds",
             _ => "correct it: `kubectl explain database.spec` and GET /openapi.json describe each field",
         };
-        Self::new(StatusCode::from_u16(code).unwrap_or(StatusCode::BAD_GATEWAY), &words, remedy)
+        Self::new(StatusCode::from_u16(code).unwrap_or(StatusCode::BAD_GATEWAY), &detail, remedy)
     }
 }

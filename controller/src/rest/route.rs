@@ -7,71 +7,68 @@ use serde_json::{Map, Value, json};
 use super::problem::Problem;
 use crate::names::ClusterName;
 
-/// An object of a namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NamespacedName {
     pub(crate) namespace: String,
     pub(crate) name: String,
 }
 
-/// What can be asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Ask {
+pub(crate) enum Route {
     OpenApi,
     List,
-    Make,
+    Create,
     Events,
-    Show(NamespacedName),
-    Change(NamespacedName),
-    Remove(NamespacedName),
+    Get(NamespacedName),
+    Patch(NamespacedName),
+    Delete(NamespacedName),
     Connection(NamespacedName),
     Backups(NamespacedName),
-    Save(NamespacedName),
+    CreateBackup(NamespacedName),
     Restore(NamespacedName),
-    HandOver(NamespacedName),
-    BringBack(NamespacedName),
+    Switchover(NamespacedName),
+    RestoreInPlace(NamespacedName),
     Upgrade(NamespacedName),
-    Renew(NamespacedName),
+    RotatePasswords(NamespacedName),
 }
 
 /// The longest name of a namespace.
 const LABEL_MAX: usize = 63;
 
-/// Finds it.
-pub(crate) fn find(method: &Method, path: &str) -> Result<Ask, Problem> {
+pub(crate) fn find(method: &Method, path: &str) -> Result<Route, Problem> {
     let parts: Vec<&str> = path.trim_end_matches('/').split('/').skip(1).collect();
-    let place = |namespace: &str, name: &str| {
+    let id = |namespace: &str, name: &str| {
         Ok::<_, Problem>(NamespacedName { namespace: self::namespace(namespace)?, name: self::name(name)? })
     };
-    let one_of = |all: &[(&Method, Ask)], methods: &'static str| {
+    let one_of = |all: &[(&Method, Route)], methods: &'static str| {
         let found = all.iter().find(|(known, _)| *known == method);
-        found.map(|(_, ask)| ask.clone()).ok_or_else(|| Problem::not_allowed(methods))
+        found.map(|(_, route)| route.clone()).ok_or_else(|| Problem::not_allowed(methods))
     };
     match parts[..] {
-        ["openapi.json"] => one_of(&[(&Method::GET, Ask::OpenApi)], "GET"),
-        ["api", "v1", "events"] => one_of(&[(&Method::GET, Ask::Events)], "GET"),
-        ["api", "v1", "databases"] => one_of(&[(&Method::GET, Ask::List), (&Method::POST, Ask::Make)], "GET, POST"),
+        ["openapi.json"] => one_of(&[(&Method::GET, Route::OpenApi)], "GET"),
+        ["api", "v1", "events"] => one_of(&[(&Method::GET, Route::Events)], "GET"),
+        ["api", "v1", "databases"] => one_of(&[(&Method::GET, Route::List), (&Method::POST, Route::Create)], "GET, POST"),
         ["api", "v1", "databases", namespace, name] => {
-            let place = place(namespace, name)?;
+            let id = id(namespace, name)?;
             let all = [
-                (&Method::GET, Ask::Show(place.clone())),
-                (&Method::PATCH, Ask::Change(place.clone())),
-                (&Method::DELETE, Ask::Remove(place)),
+                (&Method::GET, Route::Get(id.clone())),
+                (&Method::PATCH, Route::Patch(id.clone())),
+                (&Method::DELETE, Route::Delete(id)),
             ];
             one_of(&all, "GET, PATCH, DELETE")
         }
-        ["api", "v1", "databases", namespace, name, below] => {
-            let place = place(namespace, name)?;
-            match below {
-                "connection" => one_of(&[(&Method::GET, Ask::Connection(place))], "GET"),
+        ["api", "v1", "databases", namespace, name, subresource] => {
+            let id = id(namespace, name)?;
+            match subresource {
+                "connection" => one_of(&[(&Method::GET, Route::Connection(id))], "GET"),
                 "backups" => {
-                    one_of(&[(&Method::GET, Ask::Backups(place.clone())), (&Method::POST, Ask::Save(place))], "GET, POST")
+                    one_of(&[(&Method::GET, Route::Backups(id.clone())), (&Method::POST, Route::CreateBackup(id))], "GET, POST")
                 }
-                "restore" => one_of(&[(&Method::POST, Ask::Restore(place))], "POST"),
-                "bring-back" => one_of(&[(&Method::POST, Ask::BringBack(place))], "POST"),
-                "upgrade" => one_of(&[(&Method::POST, Ask::Upgrade(place))], "POST"),
-                "passwords" => one_of(&[(&Method::POST, Ask::Renew(place))], "POST"),
-                "switchover" => one_of(&[(&Method::POST, Ask::HandOver(place))], "POST"),
+                "restore" => one_of(&[(&Method::POST, Route::Restore(id))], "POST"),
+                "bring-back" => one_of(&[(&Method::POST, Route::RestoreInPlace(id))], "POST"),
+                "upgrade" => one_of(&[(&Method::POST, Route::Upgrade(id))], "POST"),
+                "passwords" => one_of(&[(&Method::POST, Route::RotatePasswords(id))], "POST"),
+                "switchover" => one_of(&[(&Method::POST, Route::Switchover(id))], "POST"),
                 _ => Err(Problem::not_found()),
             }
         }
@@ -79,20 +76,28 @@ pub(crate) fn find(method: &Method, path: &str) -> Result<Ask, Problem> {
     }
 }
 
-/// A name of a database, pod or backup.
+/// Validates the name of a database, pod or backup.
 pub(crate) fn name(text: &str) -> Result<String, Problem> {
     let shown: String = text.chars().take(60).collect();
-    let words = format!("'{shown}' is not a valid name");
+    let detail = format!("'{shown}' is not a valid name");
     ClusterName::parse(text).map(|name| name.to_string()).map_err(|_| {
-        Problem::new(StatusCode::BAD_REQUEST, &words, "use at most 48 lower-case letters, digits and '-', starting with a letter")
+        Problem::new(
+            StatusCode::BAD_REQUEST,
+            &detail,
+            "use at most 48 lower-case letters, digits and '-', starting with a letter",
+        )
     })
 }
 
-/// The name of any object, as others have written it.
+/// Validates an object name that comes from a stored spec.
 pub(crate) fn object_name(text: &str) -> Result<String, Problem> {
-    let good = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-    let ends = text.bytes().next().is_some_and(good) && text.bytes().last().is_some_and(good);
-    if ends && text.len() <= 253 && !text.contains("..") && text.bytes().all(|byte| good(byte) || matches!(byte, b'-' | b'.')) {
+    let is_alnum = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+    let ends_ok = text.bytes().next().is_some_and(is_alnum) && text.bytes().last().is_some_and(is_alnum);
+    if ends_ok
+        && text.len() <= 253
+        && !text.contains("..")
+        && text.bytes().all(|byte| is_alnum(byte) || matches!(byte, b'-' | b'.'))
+    {
         return Ok(text.to_owned());
     }
     Err(Problem::new(
@@ -107,27 +112,27 @@ pub(crate) fn namespace(text: &str) -> Result<String, Problem> {
         return Ok(text.to_owned());
     }
     let shown: String = text.chars().take(LABEL_MAX).collect();
-    let words = format!("'{shown}' is not a valid namespace name");
-    Err(Problem::new(StatusCode::BAD_REQUEST, &words, "use lower-case letters, digits and '-'"))
+    let detail = format!("'{shown}' is not a valid namespace name");
+    Err(Problem::new(StatusCode::BAD_REQUEST, &detail, "use lower-case letters, digits and '-'"))
 }
 
-/// Takes name and namespace out of a body; what is left are the fields of a Database.
-pub(crate) fn place_in(body: &mut Map<String, Value>, default: Option<&str>) -> Result<NamespacedName, Problem> {
+/// Removes the name and namespace from a body, which leaves the fields of a Database.
+pub(crate) fn take_name(body: &mut Map<String, Value>, default: Option<&str>) -> Result<NamespacedName, Problem> {
     let mut text = |field: &str| body.remove(field).and_then(|value| value.as_str().map(str::to_owned));
-    let (given, named) = (text("namespace").or_else(|| default.map(str::to_owned)), text("name"));
+    let (raw_ns, raw_name) = (text("namespace").or_else(|| default.map(str::to_owned)), text("name"));
     let missing = |field: &str| {
-        let words = format!("the body has no `{field}`");
+        let detail = format!("the body has no `{field}`");
         Problem::new(
             StatusCode::BAD_REQUEST,
-            &words,
+            &detail,
             "specify the namespace and name: {\"namespace\": \"prod\", \"name\": \"shop\", …}",
         )
     };
-    let (given, named) = (given.ok_or_else(|| missing("namespace"))?, named.ok_or_else(|| missing("name"))?);
-    Ok(NamespacedName { namespace: namespace(&given)?, name: name(&named)? })
+    let (raw_ns, raw_name) = (raw_ns.ok_or_else(|| missing("namespace"))?, raw_name.ok_or_else(|| missing("name"))?);
+    Ok(NamespacedName { namespace: namespace(&raw_ns)?, name: name(&raw_name)? })
 }
 
-/// The query, decoded. Of a name that comes twice the last one counts.
+/// Decodes a query. The last of duplicate parameters wins.
 pub(crate) fn query(text: &str) -> Map<String, Value> {
     let decoded = |text: &str| percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned();
     let pairs = text.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap_or((pair, "")));
@@ -149,10 +154,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_but_a_name_gets_into_a_path() {
+    fn path_segments_must_be_valid_names() {
         let shop = || NamespacedName { namespace: "prod".to_owned(), name: "shop".to_owned() };
-        assert_eq!(find(&Method::GET, "/api/v1/databases/prod/shop/"), Ok(Ask::Show(shop())));
-        assert_eq!(find(&Method::POST, "/api/v1/databases/prod/shop/switchover"), Ok(Ask::HandOver(shop())));
+        assert_eq!(find(&Method::GET, "/api/v1/databases/prod/shop/"), Ok(Route::Get(shop())));
+        assert_eq!(find(&Method::POST, "/api/v1/databases/prod/shop/switchover"), Ok(Route::Switchover(shop())));
         for (path, status) in [
             ("/api/v1/databases/prod/..", 400),
             ("/api/v1/databases/prod/%2e%2e", 400),
@@ -170,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_others_have_written_is_no_path_either() {
+    fn object_name_cannot_contain_a_path() {
         assert!(object_name("keys.of-prod").is_ok());
         for wrong in ["", "a/../b", "a?x", "..", "A", "-a"] {
             assert!(object_name(wrong).is_err(), "{wrong:?}");
@@ -178,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_query_is_read_as_it_was_meant() {
+    fn query_is_percent_decoded() {
         assert_eq!(
             query("namespace=a%26b&limit=5&x"),
             *json!({ "namespace": "a&b", "limit": "5", "x": "" }).as_object().unwrap()

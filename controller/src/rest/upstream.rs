@@ -11,14 +11,12 @@ use super::problem::Problem;
 use super::route::{self, NamespacedName};
 use crate::client::{ApiError, call};
 
-/// Databases in one answer, where nobody says how many.
-const LIMIT: u32 = 500;
-/// Most pages that are put together.
-const PAGES: u32 = 20;
-/// A watch ends after this, seconds, and the client comes again: rights that were taken away count then.
+/// The default and maximum number of objects in one reply.
+const PAGE_SIZE: u32 = 500;
+const MAX_PAGES: u32 = 20;
+/// A watch ends after this and the client reconnects, so that revoked permissions take effect.
 const WATCH_SECONDS: u32 = 280;
 
-/// A kind that is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Database,
@@ -26,14 +24,12 @@ pub(crate) enum Kind {
     Secret,
 }
 
-/// With one caller's token.
+/// An API server client with one caller's token.
 pub(crate) struct Upstream {
     client: Client,
     token: HeaderValue,
     dry_run: bool,
 }
-
-// === impl Kind ===
 
 impl Kind {
     pub(crate) fn as_str(self) -> &'static str {
@@ -56,15 +52,13 @@ impl Kind {
         }
     }
 
-    /// Of one namespace, or of all.
+    /// The collection's path in one namespace, or in all.
     fn path(self, namespace: Option<&str>) -> String {
         let (root, plural) = (if self == Self::Secret { "api" } else { "apis" }, self.plural());
-        let within = namespace.map(|namespace| format!("/namespaces/{namespace}")).unwrap_or_default();
-        format!("/{root}/{}{within}/{plural}", self.version())
+        let scope = namespace.map(|namespace| format!("/namespaces/{namespace}")).unwrap_or_default();
+        format!("/{root}/{}{scope}/{plural}", self.version())
     }
 }
-
-// === impl Upstream ===
 
 impl Upstream {
     pub(crate) fn new(client: Client, token: HeaderValue) -> Self {
@@ -83,72 +77,72 @@ impl Upstream {
     /// The name by which Kubernetes knows the caller.
     pub(crate) async fn user(&self) -> Result<String, Problem> {
         let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews".to_owned();
-        let review = self.ask(Method::POST, path, Some(("application/json", &json!({})))).await?;
+        let review = self.send(Method::POST, path, Some(("application/json", &json!({})))).await?;
         Ok(review["status"]["userInfo"]["username"].as_str().unwrap_or_default().to_owned())
     }
 
     /// Whether Kubernetes allows the caller `verb`. An empty namespace or name means all.
     pub(crate) async fn may(&self, verb: &str, kind: Kind, namespace: &str, name: &str) -> Result<bool, Problem> {
         let group = kind.version().split_once('/').map_or("", |(group, _)| group);
-        let asked = json!({ "verb": verb, "group": group, "resource": kind.plural(), "namespace": namespace, "name": name });
+        let access = json!({ "verb": verb, "group": group, "resource": kind.plural(), "namespace": namespace, "name": name });
         let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews".to_owned();
-        let body = json!({ "spec": { "resourceAttributes": asked } });
-        Ok(self.ask(Method::POST, path, Some(("application/json", &body))).await?["status"]["allowed"] == true)
+        let body = json!({ "spec": { "resourceAttributes": access } });
+        Ok(self.send(Method::POST, path, Some(("application/json", &body))).await?["status"]["allowed"] == true)
     }
 
-    pub(crate) async fn get(&self, kind: Kind, place: &NamespacedName) -> Result<Value, Problem> {
-        self.ask(Method::GET, format!("{}/{}", kind.path(Some(&place.namespace)), place.name), None).await
+    pub(crate) async fn get(&self, kind: Kind, id: &NamespacedName) -> Result<Value, Problem> {
+        self.send(Method::GET, format!("{}/{}", kind.path(Some(&id.namespace)), id.name), None).await
     }
 
-    /// The query's `namespace`, `limit` and `continue` count.
+    /// Uses the query's `namespace`, `limit` and `continue`.
     pub(crate) async fn list(&self, kind: Kind, query: &Map<String, Value>) -> Result<Value, Problem> {
         let limit = match text(query, "limit") {
-            Some(limit) => limit.parse::<u32>().ok().filter(|limit| (1..=LIMIT).contains(limit)).ok_or_else(|| {
-                let words = format!("limit must be a number from 1 to {LIMIT}");
-                Problem::new(StatusCode::BAD_REQUEST, &words, "leave it out")
+            Some(limit) => limit.parse::<u32>().ok().filter(|limit| (1..=PAGE_SIZE).contains(limit)).ok_or_else(|| {
+                let detail = format!("limit must be a number from 1 to {PAGE_SIZE}");
+                Problem::new(StatusCode::BAD_REQUEST, &detail, "leave it out")
             })?,
-            None => LIMIT,
+            None => PAGE_SIZE,
         };
-        let more = text(query, "continue").map(|more| format!("&continue={}", encoded(more))).unwrap_or_default();
-        self.ask(Method::GET, format!("{}?limit={limit}{more}", scope(kind, query)?), None).await
+        let next = text(query, "continue").map(|next| format!("&continue={}", encoded(next))).unwrap_or_default();
+        self.send(Method::GET, format!("{}?limit={limit}{next}", scope(kind, query)?), None).await
     }
 
-    /// All of a namespace, page by page.
-    pub(crate) async fn all(&self, kind: Kind, namespace: &str) -> Result<Vec<Value>, Problem> {
+    /// Lists all objects of a namespace, page by page.
+    pub(crate) async fn list_all(&self, kind: Kind, namespace: &str) -> Result<Vec<Value>, Problem> {
         let (mut query, mut all) = (Map::from_iter([("namespace".to_owned(), json!(namespace))]), Vec::new());
-        for _ in 0..PAGES {
+        for _ in 0..MAX_PAGES {
             let mut page = self.list(kind, &query).await?;
             all.extend(page["items"].as_array_mut().map(std::mem::take).unwrap_or_default());
-            match page["metadata"]["continue"].as_str().filter(|more| !more.is_empty()) {
-                Some(more) => query.insert("continue".to_owned(), json!(more)),
+            match page["metadata"]["continue"].as_str().filter(|next| !next.is_empty()) {
+                Some(next) => query.insert("continue".to_owned(), json!(next)),
                 None => return Ok(all),
             };
         }
-        let words = format!("{namespace} has more than {} objects of kind {}", PAGES * LIMIT, kind.as_str());
-        Err(Problem::new(StatusCode::INSUFFICIENT_STORAGE, &words, "query Kubernetes directly: kubectl get backups"))
+        let detail = format!("{namespace} has more than {} objects of kind {}", MAX_PAGES * PAGE_SIZE, kind.as_str());
+        Err(Problem::new(StatusCode::INSUFFICIENT_STORAGE, &detail, "query Kubernetes directly: kubectl get backups"))
     }
 
-    /// `body` is all but kind and name. Fields that the kind does not have are refused.
-    pub(crate) async fn create(&self, kind: Kind, place: &NamespacedName, mut body: Value) -> Result<Value, Problem> {
+    /// Adds the kind and name to `body`. Unknown fields are rejected.
+    pub(crate) async fn create(&self, kind: Kind, id: &NamespacedName, mut body: Value) -> Result<Value, Problem> {
         body["apiVersion"] = json!(kind.version());
         body["kind"] = json!(kind.as_str());
         let owners = body["metadata"]["ownerReferences"].take();
-        body["metadata"] = json!({ "name": place.name, "namespace": place.namespace, "ownerReferences": owners });
-        let path = format!("{}?fieldValidation=Strict&fieldManager=regent-rest", kind.path(Some(&place.namespace)));
-        self.ask(Method::POST, path, Some(("application/json", &body))).await
+        body["metadata"] = json!({ "name": id.name, "namespace": id.namespace, "ownerReferences": owners });
+        let path = format!("{}?fieldValidation=Strict&fieldManager=regent-rest", kind.path(Some(&id.namespace)));
+        self.send(Method::POST, path, Some(("application/json", &body))).await
     }
 
-    pub(crate) async fn patch(&self, kind: Kind, place: &NamespacedName, patch: &Value) -> Result<Value, Problem> {
+    pub(crate) async fn patch(&self, kind: Kind, id: &NamespacedName, patch: &Value) -> Result<Value, Problem> {
         let options = "fieldValidation=Strict&fieldManager=regent-rest";
-        let path = format!("{}/{}?{options}", kind.path(Some(&place.namespace)), place.name);
-        self.ask(Method::PATCH, path, Some(("application/merge-patch+json", patch))).await
+        let path = format!("{}/{}?{options}", kind.path(Some(&id.namespace)), id.name);
+        self.send(Method::PATCH, path, Some(("application/merge-patch+json", patch))).await
     }
 
-    pub(crate) async fn delete(&self, kind: Kind, place: &NamespacedName) -> Result<Value, Problem> {
-        self.ask(Method::DELETE, format!("{}/{}", kind.path(Some(&place.namespace)), place.name), None).await
+    pub(crate) async fn delete(&self, kind: Kind, id: &NamespacedName) -> Result<Value, Problem> {
+        self.send(Method::DELETE, format!("{}/{}", kind.path(Some(&id.namespace)), id.name), None).await
     }
 
-    /// What happens to databases, from `since` on; without it also what there is.
+    /// Watches databases from the resource version `since`. Without it, the existing databases come first.
     pub(crate) async fn watch(
         &self,
         query: &Map<String, Value>,
@@ -161,13 +155,13 @@ impl Upstream {
         Ok(call("watch databases", self.client.request_events::<Value>(request)).await?)
     }
 
-    async fn ask(&self, method: Method, mut path: String, body: Option<(&'static str, &Value)>) -> Result<Value, Problem> {
-        let what = format!("{method} {}", path.split('?').next().unwrap_or_default());
+    async fn send(&self, method: Method, mut path: String, body: Option<(&'static str, &Value)>) -> Result<Value, Problem> {
+        let action = format!("{method} {}", path.split('?').next().unwrap_or_default());
         if self.dry_run && method != Method::GET {
             path += if path.contains('?') { "&dryRun=All" } else { "?dryRun=All" };
         }
         let request = self.request(method, path, body)?;
-        Ok(call(what, self.client.request::<Value>(request)).await?)
+        Ok(call(action, self.client.request::<Value>(request)).await?)
     }
 
     fn request(&self, method: Method, path: String, body: Option<(&'static str, &Value)>) -> Result<Request<Vec<u8>>, Problem> {

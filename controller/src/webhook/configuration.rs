@@ -1,4 +1,4 @@
-//! The bundle in the `MutatingWebhookConfiguration`: whom the API server trusts.
+//! Maintains the CA bundle in the `MutatingWebhookConfiguration`, with which the API server verifies the webhook.
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
@@ -11,7 +11,7 @@ use crate::client::{ApiError, call};
 /// Puts `bundle` into every webhook of the configuration `name`, where it is not there yet. Returns whether it wrote.
 ///
 /// # Errors
-/// When the configuration cannot be read or written. A conflict means that somebody changed it meanwhile: look again.
+/// A conflict means that the configuration changed concurrently, and the call should be retried.
 pub async fn trust(client: Client, name: &str, bundle: &[u8]) -> Result<bool, ApiError> {
     let api: Api<MutatingWebhookConfiguration> = Api::all(client);
     let found = call(format!("read MutatingWebhookConfiguration {name}"), api.get(name)).await?;
@@ -20,8 +20,8 @@ pub async fn trust(client: Client, name: &str, bundle: &[u8]) -> Result<bool, Ap
         return Ok(false);
     }
     let patch: json_patch::Patch = serde_json::from_value(Value::Array(operations)).unwrap_or_default();
-    let what = format!("write the CA bundle into MutatingWebhookConfiguration {name}");
-    call(what, api.patch(name, &PatchParams::default(), &Patch::<()>::Json(patch))).await?;
+    let action = format!("write the CA bundle into MutatingWebhookConfiguration {name}");
+    call(action, api.patch(name, &PatchParams::default(), &Patch::<()>::Json(patch))).await?;
     tracing::info!(configuration = name, "CA bundle written");
     Ok(true)
 }
@@ -32,7 +32,7 @@ fn operations(found: &MutatingWebhookConfiguration, bundle: &[u8]) -> Vec<Value>
     let webhooks = found.webhooks.iter().flatten().enumerate();
     let webhooks = webhooks.filter(|(_, webhook)| webhook.client_config.ca_bundle.as_ref() != Some(&bundle));
     let mut operations: Vec<Value> = webhooks
-        .map(|(place, _)| json!({ "op": "add", "path": format!("/webhooks/{place}/clientConfig/caBundle"), "value": bundle }))
+        .map(|(index, _)| json!({ "op": "add", "path": format!("/webhooks/{index}/clientConfig/caBundle"), "value": bundle }))
         .collect();
     if !operations.is_empty() {
         let version = &found.metadata.resource_version;
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_webhooks_with_another_bundle_are_written_and_only_in_the_version_that_was_read() {
+    fn patch_updates_only_outdated_bundles_and_tests_the_resource_version() {
         let entry = |bundle: Option<&[u8]>| {
             json!({ "name": "a", "sideEffects": "None", "admissionReviewVersions": ["v1"],
                 "clientConfig": { "caBundle": bundle.map(|bytes| ByteString(bytes.to_vec())) } })

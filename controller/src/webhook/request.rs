@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::{Body as _, Incoming};
 use hyper::{Request, StatusCode};
-use regent_connlimit::{Limiter, Limits, Yields};
+use regent_connlimit::{Eviction, Limiter, Limits};
 use serde_json::Value;
 
 use crate::names::is_dns_label;
@@ -17,14 +17,14 @@ const BODY_MAX: usize = 4 << 20;
 const SMALL_MAX: u64 = 64 << 10;
 /// Bounds the memory of this process that slow uploads can hold.
 static LARGE_UPLOADS: LazyLock<Arc<Limiter>> =
-    LazyLock::new(|| Limiter::new(Limits { all: 12, each: 12, yields: Yields::Oldest }));
+    LazyLock::new(|| Limiter::new(Limits { all: 12, each: 12, yields: Eviction::Oldest }));
 
 type Rejection = (StatusCode, &'static str);
 
 pub(super) async fn read(request: Request<Incoming>) -> Result<Value, Rejection> {
     let bytes = receive(request).await?;
     let review: Value = serde_json::from_slice(&bytes).map_err(|_| (StatusCode::BAD_REQUEST, "the review is not valid JSON"))?;
-    // These become part of paths that the controller requests with its own rights.
+    // These become part of paths that the controller requests with its own permissions.
     let namespaces = ["/request/namespace", "/request/object/metadata/namespace", "/request/oldObject/metadata/namespace"];
     if !namespaces.iter().filter_map(|pointer| review.pointer(pointer)?.as_str()).all(is_dns_label) {
         return Err((StatusCode::BAD_REQUEST, "the review has an invalid namespace"));
@@ -39,11 +39,11 @@ async fn receive(request: Request<Incoming>) -> Result<Vec<u8>, Rejection> {
     if body.size_hint().upper().is_some_and(|length| length <= SMALL_MAX) {
         return collect(body).await;
     }
-    let slot = LARGE_UPLOADS.enter(client).ok_or(BUSY)?;
+    let slot = LARGE_UPLOADS.acquire(client).ok_or(BUSY)?;
     tokio::select! {
         biased;
         bytes = collect(body) => bytes,
-        () = slot.sent_away() => Err(BUSY),
+        () = slot.evicted() => Err(BUSY),
     }
 }
 

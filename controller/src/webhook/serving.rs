@@ -1,4 +1,4 @@
-//! The certificate that is served now; new connections take a new one at once.
+//! The current serving certificate. New connections use a replacement immediately.
 
 use std::path::Path;
 use std::sync::{Arc, RwLock};
@@ -22,32 +22,20 @@ pub struct Serving {
 struct Current {
     pem: (Vec<u8>, Vec<u8>),
     key: Arc<CertifiedKey>,
-    end: Timestamp,
+    expiry: Timestamp,
 }
 
-/// A certificate that cannot be served.
 #[derive(Debug, thiserror::Error)]
 pub enum ServingError {
-    /// Not PEM, or the key is of another certificate.
+    /// Invalid PEM, or the key does not match the certificate.
     #[error("the webhook's certificate and key cannot be used: {0}")]
     Unusable(String),
-    /// A file cannot be read.
     #[error("read {path}: {source}")]
-    File {
-        /// Which.
-        path: String,
-        /// Why not.
-        source: std::io::Error,
-    },
+    File { path: String, source: std::io::Error },
 }
 
-// === impl Serving ===
-
 impl Serving {
-    /// Serves this from now on. Returns whether it is another than before.
-    ///
-    /// # Errors
-    /// When it cannot be used; the former stays.
+    /// Replaces the certificate, and returns whether it changed. On an error the previous one stays in use.
     pub fn set(&self, certificate: &[u8], key: &[u8]) -> Result<bool, ServingError> {
         let same = |current: &Current| current.pem.0 == certificate && current.pem.1 == key;
         if self.current.read().is_ok_and(|current| current.as_ref().is_some_and(same)) {
@@ -60,17 +48,14 @@ impl Serving {
         let provider = rustls::crypto::ring::default_provider();
         let certified = CertifiedKey::from_der(chain, private, &provider).map_err(|error| unusable(&error))?;
         let validity = certificates::validity(certificate).ok_or_else(|| unusable(&"its dates cannot be read"))?;
-        let current = Current { pem: (certificate.to_vec(), key.to_vec()), key: Arc::new(certified), end: validity.end };
+        let current = Current { pem: (certificate.to_vec(), key.to_vec()), key: Arc::new(certified), expiry: validity.end };
         if let Ok(mut slot) = self.current.write() {
             *slot = Some(current);
         }
         Ok(true)
     }
 
-    /// Serves `tls.crt` and `tls.key` of a directory that somebody else keeps (cert-manager).
-    ///
-    /// # Errors
-    /// When they cannot be read or used; the former stay.
+    /// Like [`Self::set`], with `tls.crt` and `tls.key` of an externally managed directory (cert-manager).
     pub fn load(&self, dir: &Path) -> Result<bool, ServingError> {
         let read = |name: &str| {
             let path = dir.join(name);
@@ -79,16 +64,13 @@ impl Serving {
         self.set(&read("tls.crt")?, &read("tls.key")?)
     }
 
-    /// When it ends; `None` before there is one.
+    /// The certificate's expiry. `None` until one is set.
     #[must_use]
     pub fn end(&self) -> Option<Timestamp> {
-        self.current.read().ok()?.as_ref().map(|current| current.end)
+        self.current.read().ok()?.as_ref().map(|current| current.expiry)
     }
 
-    /// For the listener.
-    ///
-    /// # Errors
-    /// When ring offers no protocol that rustls knows.
+    /// The listener's TLS configuration.
     pub fn config(self: &Arc<Self>) -> Result<Arc<ServerConfig>, rustls::Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;

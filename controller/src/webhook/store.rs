@@ -1,4 +1,4 @@
-//! The Secret with CA and serving certificate. Replicas agree by compare-and-swap: whoever is first decides, the others take it.
+//! The Secret with the CA and the serving certificate. Replicas agree by compare-and-swap: the first writer wins.
 
 use std::collections::BTreeMap;
 
@@ -8,56 +8,46 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, ObjectMeta, PostParams};
 use kube::{Client, ResourceExt};
 
-use super::certificates::{self, CertificateError, Lives, Material, Stored};
+use super::certificates::{self, CertificateError, Lifetimes, Material, SecretData};
 use crate::client::{ApiError, call};
-use crate::cluster::secrets::fresh_key;
+use crate::cluster::secrets::generate_key;
 use crate::names;
 
-/// Where the key of the clusters' tokens is.
+/// The entry with the key from which the clusters' API tokens are derived.
 const TOKEN_KEY: &str = "token.key";
-/// How often a lost race is run again before the next period tries.
+/// The limit of compare-and-swap attempts. After that, the next refresh tries again.
 const ATTEMPTS: usize = 5;
 
-/// The Secret.
 pub struct Store {
     api: Api<Secret>,
     name: String,
     hosts: Vec<String>,
-    lives: Lives,
+    lifetimes: Lifetimes,
 }
 
-/// The Secret cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The API server.
     #[error(transparent)]
     Api(#[from] ApiError),
-    /// A certificate.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// Others write all the time.
     #[error("Secret {0} changed {ATTEMPTS} times while it was being written")]
     Contended(String),
 }
 
-// === impl Store ===
-
 impl Store {
-    /// The Secret `name` in `namespace`, for a server of these host names.
+    /// The Secret `name` in `namespace`, for a server with these host names.
     #[must_use]
-    pub fn new(client: Client, namespace: &str, name: &str, hosts: Vec<String>, lives: Lives) -> Self {
-        Self { api: Api::namespaced(client, namespace), name: name.to_owned(), hosts, lives }
+    pub fn new(client: Client, namespace: &str, name: &str, hosts: Vec<String>, lifetimes: Lifetimes) -> Self {
+        Self { api: Api::namespaced(client, namespace), name: name.to_owned(), hosts, lifetimes }
     }
 
-    /// Brings the Secret to where it should be at `now`, and returns what it holds then.
-    ///
-    /// # Errors
-    /// When it can be neither read nor written.
+    /// Creates or rotates the certificates as needed at `now`, and returns the current ones.
     pub async fn refresh(&self, now: Timestamp) -> Result<Material, StoreError> {
         for _ in 0..ATTEMPTS {
             let found = call(format!("read Secret {}", self.name), self.api.get_opt(&self.name)).await?;
             let stored = stored(found.as_ref());
-            let Some(wanted) = certificates::next(&stored, &self.hosts, &self.lives, now)? else {
+            let Some(wanted) = certificates::next(&stored, &self.hosts, &self.lifetimes, now)? else {
                 return Ok(Material::of(&stored).ok_or(CertificateError::Unreadable)?);
             };
             match self.write(found, &wanted).await {
@@ -72,10 +62,7 @@ impl Store {
         Err(StoreError::Contended(self.name.clone()))
     }
 
-    /// The key that tokens of clusters are made with; made once, whoever is first.
-    ///
-    /// # Errors
-    /// When it can be neither read nor written.
+    /// The key from which the clusters' API tokens are derived. The first replica to ask creates it.
     pub async fn token_key(&self) -> Result<Vec<u8>, StoreError> {
         for _ in 0..ATTEMPTS {
             let found = call(format!("read Secret {}", self.name), self.api.get_opt(&self.name)).await?;
@@ -83,7 +70,7 @@ impl Store {
             if let Some(key) = stored.get(TOKEN_KEY) {
                 return Ok(key.clone());
             }
-            let key = fresh_key();
+            let key = generate_key();
             stored.insert(TOKEN_KEY.to_owned(), key.clone());
             match self.write(found, &stored).await {
                 Ok(()) => return Ok(key),
@@ -94,16 +81,16 @@ impl Store {
         Err(StoreError::Contended(self.name.clone()))
     }
 
-    async fn write(&self, found: Option<Secret>, wanted: &Stored) -> Result<(), ApiError> {
+    async fn write(&self, found: Option<Secret>, wanted: &SecretData) -> Result<(), ApiError> {
         let data: BTreeMap<String, ByteString> =
             wanted.iter().map(|(key, value)| (key.clone(), ByteString(value.clone()))).collect();
         let params = PostParams { field_manager: Some(names::FIELD_MANAGER.to_owned()), ..PostParams::default() };
         match found {
             // The resourceVersion in it makes this a compare-and-swap.
             Some(mut secret) => {
-                let what = format!("write Secret {}", secret.name_any());
+                let action = format!("write Secret {}", secret.name_any());
                 secret.data = Some(data);
-                call(what, self.api.replace(&self.name, &params, &secret)).await?;
+                call(action, self.api.replace(&self.name, &params, &secret)).await?;
             }
             None => {
                 let labels = BTreeMap::from([(names::MANAGED_BY.to_owned(), names::REGENT.to_owned())]);
@@ -116,7 +103,7 @@ impl Store {
     }
 }
 
-fn stored(secret: Option<&Secret>) -> Stored {
+fn stored(secret: Option<&Secret>) -> SecretData {
     let data = secret.and_then(|secret| secret.data.clone()).unwrap_or_default();
     data.into_iter().map(|(key, value)| (key, value.0)).collect()
 }

@@ -2,19 +2,16 @@
 
 use jiff::Timestamp;
 
-/// From when to when a certificate is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
-    /// The first instant.
+    /// `notBefore`.
     pub begin: Timestamp,
-    /// The last.
+    /// `notAfter`.
     pub end: Timestamp,
 }
 
-// === impl Validity ===
-
 impl Validity {
-    /// Reads a certificate in DER; `None` if it is none.
+    /// Reads a DER certificate. `None` if it is invalid.
     #[must_use]
     pub fn of(der: &[u8]) -> Option<Self> {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
@@ -23,14 +20,14 @@ impl Validity {
         Some(Self { begin: begin?, end: end? })
     }
 
-    /// How much of the whole is left at `now`, 0 to 1.
+    /// The remaining fraction of the validity period at `now`, from 0 to 1.
     #[must_use]
     pub fn left(&self, now: Timestamp) -> f64 {
-        let whole = (self.end.as_second() - self.begin.as_second()).max(1);
-        let left = (self.end.as_second() - now.as_second()).clamp(0, whole);
+        let total = (self.end.as_second() - self.begin.as_second()).max(1);
+        let left = (self.end.as_second() - now.as_second()).clamp(0, total);
         #[allow(clippy::cast_precision_loss, reason = "seconds of some years")]
-        let part = left as f64 / whole as f64;
-        part
+        let fraction = left as f64 / total as f64;
+        fraction
     }
 }
 
@@ -39,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_times_of_a_certificate_are_read_in_both_spellings() {
+    fn validity_is_read_from_utc_time_and_generalized_time() {
         for (year, end) in [(2031, "2031-02-03T00:00:00Z"), (2060, "2060-02-03T00:00:00Z")] {
             let mut params = rcgen::CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
             params.not_before = rcgen::date_time_ymd(2026, 1, 2);
@@ -52,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_certificate_has_no_times() {
+    fn invalid_certificate_has_no_validity() {
         for junk in [&b""[..], b"0", b"\x30\x82", b"\x30\x03\x30\x01\x02", &[0xff; 64]] {
             assert_eq!(Validity::of(junk), None);
         }

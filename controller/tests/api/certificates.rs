@@ -5,17 +5,17 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::DeleteParams;
-use regent_controller::webhook::certificates::Lives;
+use regent_controller::webhook::certificates::Lifetimes;
 use regent_controller::webhook::store::Store;
 
 use crate::support::{World, world};
 
 fn store(world: &World) -> Store {
-    Store::new(world.client.clone(), &world.namespace, "hook", vec!["hook.example".to_owned()], Lives::default())
+    Store::new(world.client.clone(), &world.namespace, "hook", vec!["hook.example".to_owned()], Lifetimes::default())
 }
 
 #[tokio::test]
-async fn replicas_that_start_at_once_serve_one_ca_and_have_one_key() {
+async fn concurrently_started_replicas_agree_on_one_ca_and_token_key() {
     let Some(world) = world().await else { return };
     let world = Arc::new(world);
     let starts = (0..6).map(|_| {
@@ -24,13 +24,13 @@ async fn replicas_that_start_at_once_serve_one_ca_and_have_one_key() {
     });
     let all = futures_util::future::join_all(starts).await;
     assert!(all.windows(2).all(|pair| pair[0] == pair[1]));
-    // Certificates that are made anew leave the key alone.
+    // Regenerating the certificates keeps the token key.
     let secrets = world.api::<Secret>();
     let mut secret = secrets.get("hook").await.unwrap();
     secret.data.as_mut().unwrap().remove("tls.key");
     secrets.replace("hook", &kube::api::PostParams::default(), &secret).await.unwrap();
-    let anew = store(&world).refresh(Timestamp::now()).await.unwrap();
-    assert_ne!(anew, all[0].0);
+    let regenerated = store(&world).refresh(Timestamp::now()).await.unwrap();
+    assert_ne!(regenerated, all[0].0);
     assert_eq!(store(&world).token_key().await.unwrap(), all[0].1);
     secrets.delete("hook", &DeleteParams::default()).await.unwrap();
 }

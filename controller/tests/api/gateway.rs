@@ -1,4 +1,4 @@
-//! The console's gateway, with rights from a real API server.
+//! The console's gateway, with RBAC from a real API server.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::Client;
@@ -7,13 +7,13 @@ use regent_controller::gateway::Gateway;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use super::database::world_with_kind;
-use super::rest::{Asker, anonymous, serve, token};
+use super::database::world_with_crds;
+use super::rest::{ApiClient, anonymous, serve, token};
 use super::support::{config, from, until};
 
 #[tokio::test]
 async fn an_editor_reaches_only_databases_of_the_namespace_and_only_as_operator() {
-    let Some(world) = world_with_kind().await else { return };
+    let Some(world) = world_with_crds().await else { return };
     for (name, manager) in [("shop", "regent-databases"), ("foreign", "Helm")] {
         let pod = json!({ "metadata": { "labels": { "app": name } }, "spec": { "containers": [{ "name": "a", "image": "a" }] } });
         let set = json!({
@@ -22,24 +22,24 @@ async fn an_editor_reaches_only_databases_of_the_namespace_and_only_as_operator(
         });
         world.api::<StatefulSet>().create(&PostParams::default(), &from(set)).await.unwrap();
     }
-    let (stop, space) = (CancellationToken::new(), &world.namespace);
+    let (stop, ns) = (CancellationToken::new(), &world.namespace);
     let port = serve(Gateway::new(Client::try_from(config().await).unwrap(), anonymous().await, Vec::new()), stop.clone()).await;
-    let (editor, own) = (Asker { port, token: token(&world).await }, json!({ "all": false, "namespaces": [space] }));
-    until("the rights are in force", async || (editor.ask("GET", "/api/namespaces", "").await.1 == own).then_some(())).await;
+    let (editor, visible) = (ApiClient { port, token: token(&world).await }, json!({ "all": false, "namespaces": [ns] }));
+    until("the rights are in force", async || (editor.call("GET", "/api/namespaces", "").await.1 == visible).then_some(())).await;
 
     for (method, path, expected) in [
-        ("GET", format!("{space}/shop/members"), 200),
-        ("GET", format!("{space}/foreign/members"), 409),
+        ("GET", format!("{ns}/shop/members"), 200),
+        ("GET", format!("{ns}/foreign/members"), 409),
         ("GET", "default/shop/audit".to_owned(), 403),
-        ("GET", format!("{space}/shop/members/shop-0/logs"), 403),
-        ("POST", format!("{space}/shop/members/shop-0/restore"), 403),
-        ("POST", format!("{space}/shop/members/shop-0/switchover?take%5Fover"), 403),
-        ("POST", format!("{space}/shop/members/shop-0/passwords"), 404),
+        ("GET", format!("{ns}/shop/members/shop-0/logs"), 403),
+        ("POST", format!("{ns}/shop/members/shop-0/restore"), 403),
+        ("POST", format!("{ns}/shop/members/shop-0/switchover?take%5Fover"), 403),
+        ("POST", format!("{ns}/shop/members/shop-0/passwords"), 404),
     ] {
         let path = format!("/api/clusters/{path}");
-        assert_eq!(editor.ask(method, &path, "").await.0, expected, "{path}");
+        assert_eq!(editor.call(method, &path, "").await.0, expected, "{path}");
         for token in ["", "wrong"].map(str::to_owned) {
-            assert_eq!(Asker { port, token }.ask(method, &path, "").await.0, 401, "{path}");
+            assert_eq!(ApiClient { port, token }.call(method, &path, "").await.0, 401, "{path}");
         }
     }
     stop.cancel();

@@ -1,4 +1,4 @@
-//! The whole way: API server, TLS, webhook, patch, and what the API server makes of it.
+//! Injection end to end: API server, TLS, webhook, patch and the resulting pod.
 
 use std::sync::Arc;
 
@@ -12,14 +12,14 @@ use regent_controller::http::Port;
 use regent_controller::inject::Options;
 use regent_controller::names;
 use regent_controller::webhook::Webhook;
-use regent_controller::webhook::certificates::Lives;
-use regent_controller::webhook::keeper::{Own, Source, refresh};
+use regent_controller::webhook::certificates::Lifetimes;
+use regent_controller::webhook::renewal::{Own, Source, refresh};
 use regent_controller::webhook::serving::Serving;
 use regent_controller::webhook::store::Store;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{TEST, World, from, set, until, world};
+use crate::support::{TEST_LABEL, World, from, set, until, world};
 
 /// A webhook that answers for one namespace.
 struct Hook {
@@ -33,13 +33,13 @@ fn host() -> String {
     std::env::var("REGENT_TEST_HOST").unwrap_or_else(|_| "127.0.0.1".to_owned())
 }
 
-async fn hook(world: &World) -> Hook {
+async fn start_webhook(world: &World) -> Hook {
     let port = Port::open(0).await.unwrap();
     let url = format!("https://{}:{}/inject", host(), port.number().unwrap());
     let name = world.namespace.clone();
     let api: Api<MutatingWebhookConfiguration> = Api::all(world.client.clone());
     api.create(&PostParams::default(), &configuration(world, &name, &url).await).await.unwrap();
-    let store = Store::new(world.client.clone(), &world.namespace, "hook", vec![host()], Lives::default());
+    let store = Store::new(world.client.clone(), &world.namespace, "hook", vec![host()], Lifetimes::default());
     let source = Source::Own(Box::new(Own { store, configuration: Some(name.clone()), client: world.client.clone() }));
     let serving = Arc::new(Serving::default());
     refresh(&source, &serving).await.unwrap();
@@ -54,24 +54,23 @@ async fn hook(world: &World) -> Hook {
     Hook { name, serving, stop }
 }
 
-/// The chart's webhooks for one namespace, called by `url`: what helm makes of them is in the chart's snapshot, and the API server
-/// reads its YAML.
+/// The chart's webhooks, limited to one namespace and served at `url`. The API server parses the YAML of the chart's snapshot.
 async fn configuration(world: &World, name: &str, url: &str) -> MutatingWebhookConfiguration {
     let snapshot = include_str!("../../../charts/tests/snapshots/regent.yaml");
     let part = snapshot.split("\n---\n").find(|part| part.contains("\nkind: MutatingWebhookConfiguration\n"));
     let yaml = part.expect("the chart has webhooks").replacen("  name: regent\n", &format!("  name: {name}\n"), 1);
     let request = Request::post("/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations?dryRun=All");
     let request = request.header("content-type", "application/yaml").body(yaml.into_bytes()).unwrap();
-    let mut made: Value = world.client.request(request).await.unwrap();
-    made["metadata"] = json!({ "name": name, "labels": { TEST: "api" } });
-    for webhook in made["webhooks"].as_array_mut().unwrap() {
+    let mut config: Value = world.client.request(request).await.unwrap();
+    config["metadata"] = json!({ "name": name, "labels": { TEST_LABEL: "api" } });
+    for webhook in config["webhooks"].as_array_mut().unwrap() {
         webhook["clientConfig"] = json!({ "url": url });
         webhook["namespaceSelector"] = json!({ "matchLabels": { "kubernetes.io/metadata.name": world.namespace } });
     }
-    from(made)
+    from(config)
 }
 
-/// The first pod of the set `db`, as the StatefulSet controller makes it.
+/// The first pod of the set `db`, as the StatefulSet controller creates it.
 fn pod(uid: &str) -> Value {
     let mut pod = set("db")["spec"]["template"].clone();
     pod["metadata"]["name"] = json!("db-0");
@@ -83,16 +82,16 @@ fn pod(uid: &str) -> Value {
     pod
 }
 
-/// Creates the pod as soon as the API server has heard of the webhook.
+/// Creates the pod, and retries until the API server calls the webhook.
 async fn create(world: &World, pod: &Value) -> Result<Pod, kube::Error> {
     until("the API server calls the webhook", async || {
         match world.api::<Pod>().create(&PostParams::default(), &from(pod.clone())).await {
-            Ok(made) if made.metadata.labels.as_ref().unwrap().contains_key("regent.dev/cluster") => Some(Ok(made)),
+            Ok(created) if created.metadata.labels.as_ref().unwrap().contains_key("regent.dev/cluster") => Some(Ok(created)),
             Ok(_) => {
                 world.api::<Pod>().delete("db-0", &DeleteParams::default().grace_period(0)).await.unwrap();
                 None
             }
-            // The bundle is not there yet.
+            // The API server has not loaded the CA bundle yet.
             Err(kube::Error::Api(status)) if status.message.contains("certificate") => None,
             Err(error) => Some(Err(error)),
         }
@@ -100,20 +99,20 @@ async fn create(world: &World, pod: &Value) -> Result<Pod, kube::Error> {
     .await
 }
 
-async fn end(world: &World, hook: &Hook) {
+async fn stop_webhook(world: &World, hook: &Hook) {
     hook.stop.cancel();
     let api: Api<MutatingWebhookConfiguration> = Api::all(world.client.clone());
     api.delete(&hook.name, &DeleteParams::default()).await.unwrap();
 }
 
 #[tokio::test]
-async fn the_api_server_takes_the_injected_pod_in_a_namespace_with_the_restricted_standard() {
+async fn injected_pod_is_admitted_under_the_restricted_pod_security_standard() {
     let Some(world) = world().await else { return };
     let enforce = Patch::Merge(json!({ "metadata": { "labels": { "pod-security.kubernetes.io/enforce": "restricted" } } }));
     Api::<Namespace>::all(world.client.clone()).patch(&world.namespace, &PatchParams::default(), &enforce).await.unwrap();
-    let made = world.make_set(set("db")).await;
-    let hook = hook(&world).await;
-    let mut pod = pod(&made.metadata.uid.unwrap());
+    let owner = world.create_set(set("db")).await;
+    let hook = start_webhook(&world).await;
+    let mut pod = pod(&owner.metadata.uid.unwrap());
     pod["metadata"]["annotations"] = json!({ "regent.dev/backup-store": "s3://b", "regent.dev/backup-secret": "keys",
         "regent.dev/from": "s3://b/shop/db", "regent.dev/agent-user": "own" });
     let pod = create(&world, &pod).await.unwrap();
@@ -123,16 +122,16 @@ async fn the_api_server_takes_the_injected_pod_in_a_namespace_with_the_restricte
     assert_eq!(spec.containers[0].command.as_ref().unwrap()[1], "supervise");
     assert_eq!(spec.subdomain.as_deref(), Some("db-peers"));
     assert!(spec.termination_grace_period_seconds.unwrap() >= 120);
-    end(&world, &hook).await;
+    stop_webhook(&world, &hook).await;
 }
 
-/// Older API servers know no resources of a pod itself, and drop them.
+/// Older API servers do not support pod-level resources, and drop them.
 #[tokio::test]
-async fn a_pod_keeps_its_class_and_one_with_resources_of_its_own_is_admitted() {
+async fn pod_keeps_its_qos_class_with_and_without_pod_level_resources() {
     let Some(world) = world().await else { return };
-    let made = world.make_set(set("db")).await;
-    let hook = hook(&world).await;
-    let mut sized = pod(&made.metadata.uid.unwrap());
+    let owner = world.create_set(set("db")).await;
+    let hook = start_webhook(&world).await;
+    let mut sized = pod(&owner.metadata.uid.unwrap());
     let size = json!({ "requests": { "cpu": "2", "memory": "4Gi" }, "limits": { "cpu": "2", "memory": "4Gi" } });
     sized["spec"]["containers"][0]["resources"] = size.clone();
     let class = |pod: Pod| pod.status.unwrap().qos_class;
@@ -140,15 +139,15 @@ async fn a_pod_keeps_its_class_and_one_with_resources_of_its_own_is_admitted() {
     world.api::<Pod>().delete("db-0", &DeleteParams::default().grace_period(0)).await.unwrap();
     sized["spec"]["resources"] = size;
     assert_eq!(class(create(&world, &sized).await.unwrap()).as_deref(), Some("Guaranteed"));
-    end(&world, &hook).await;
+    stop_webhook(&world, &hook).await;
 }
 
 #[tokio::test]
-async fn a_refused_pod_is_not_made_and_its_owner_is_told_but_not_by_a_dry_run() {
+async fn refused_pod_causes_an_event_on_its_owner_except_in_a_dry_run() {
     let Some(world) = world().await else { return };
-    let made = world.make_set(set("db")).await;
-    let hook = hook(&world).await;
-    let mut wrong = pod(&made.metadata.uid.unwrap());
+    let owner = world.create_set(set("db")).await;
+    let hook = start_webhook(&world).await;
+    let mut wrong = pod(&owner.metadata.uid.unwrap());
     wrong["spec"]["containers"][0]["image"] = json!("acme/db:1");
     wrong["metadata"]["annotations"] = json!({ "regent.dev/engine": "mysql" });
     let refused = create(&world, &wrong).await.unwrap_err().to_string();
@@ -160,11 +159,11 @@ async fn a_refused_pod_is_not_made_and_its_owner_is_told_but_not_by_a_dry_run() 
     wrong["spec"]["hostNetwork"] = json!(false);
     wrong["metadata"]["annotations"] = json!({ "regent.dev/port": "0" });
     world.api::<Pod>().create(&PostParams::default(), &from(wrong)).await.unwrap_err();
-    // Events come in order: had the dry run told one, it would be there by now.
+    // Events are recorded in order, so one from the dry run would exist by now.
     world.event("db", "BadAnnotation").await;
     let events = world.api::<k8s_openapi::api::events::v1::Event>().list(&kube::api::ListParams::default()).await.unwrap();
     assert!(!events.items.iter().any(|event| event.reason.as_deref() == Some("HostNetwork")));
-    end(&world, &hook).await;
+    stop_webhook(&world, &hook).await;
 }
 
 /// A change of the image of the set `db`.
@@ -176,9 +175,9 @@ fn image(name: &str) -> Patch<Value> {
 #[tokio::test]
 async fn a_template_whose_pods_would_be_refused_never_reaches_a_running_database() {
     let Some(world) = world().await else { return };
-    let made = world.make_set(set("db")).await;
-    let hook = hook(&world).await;
-    create(&world, &pod(&made.metadata.uid.unwrap())).await.unwrap();
+    let owner = world.create_set(set("db")).await;
+    let hook = start_webhook(&world).await;
+    create(&world, &pod(&owner.metadata.uid.unwrap())).await.unwrap();
     let (sets, params) = (world.api::<StatefulSet>(), PatchParams::default());
     let refused = sets.patch("db", &params, &image("acme/db:1")).await.unwrap_err().to_string();
     assert!(refused.contains("regent.dev/entrypoint"), "{refused}");
@@ -186,12 +185,12 @@ async fn a_template_whose_pods_would_be_refused_never_reaches_a_running_database
     assert_eq!(image_of(sets.get("db").await.unwrap()), "mysql:8.4");
     assert_eq!(image_of(sets.patch("db", &params, &image("mysql:9.7")).await.unwrap()), "mysql:9.7");
 
-    // Rolled back to a time before Regent.
+    // Like a rollback to a revision without Regent.
     let without = Patch::Merge(json!({ "spec": { "template": { "metadata": { "labels": { "regent.dev/inject": null } } } } }));
     let dry = PatchParams { dry_run: true, ..PatchParams::default() };
     sets.patch("db", &dry, &without).await.expect("nobody has founded the cluster");
-    let ours = json!({ names::MANAGED_BY: names::REGENT, names::CLUSTER: "db" });
-    let record = json!({ "metadata": { "name": "db-regent", "labels": ours }, "data": { "founded": "n-1" } });
+    let labels = json!({ names::MANAGED_BY: names::REGENT, names::CLUSTER: "db" });
+    let record = json!({ "metadata": { "name": "db-regent", "labels": labels }, "data": { "founded": "n-1" } });
     world.api::<ConfigMap>().create(&PostParams::default(), &from(record)).await.unwrap();
     let refused = sets.patch("db", &params, &without).await.unwrap_err().to_string();
     assert!(refused.contains("scale the StatefulSet to 0"), "{refused}");
@@ -199,95 +198,96 @@ async fn a_template_whose_pods_would_be_refused_never_reaches_a_running_database
     let refused = sets.patch("db", &params, &renamed).await.unwrap_err().to_string();
     assert!(refused.contains("from 'db' to 'shop'"), "{refused}");
 
-    // While nobody answers, a template that asks for Regent waits, and nothing else does.
+    // While the webhook is down, only changes to templates with the inject label are blocked.
     let mut other = set("other");
     other["spec"]["template"]["metadata"]["labels"] = json!({ "app": "other" });
-    world.make_set(other).await;
+    world.create_set(other).await;
     hook.stop.cancel();
     until("the webhook is down", async || sets.patch("db", &dry, &image("mysql:9.8")).await.err()).await;
     sets.patch("other", &params, &image("acme/db:1")).await.unwrap();
     let smaller = Patch::Merge(json!({ "spec": { "replicas": 1 } }));
     assert_eq!(sets.patch("db", &params, &smaller).await.unwrap().spec.unwrap().replicas, Some(1));
-    end(&world, &hook).await;
+    stop_webhook(&world, &hook).await;
 }
 
 #[tokio::test]
-async fn a_database_is_not_ended_for_a_member_that_would_wait_for_good() {
+async fn adding_the_inject_label_is_refused_while_an_object_name_conflicts() {
     let Some(world) = world().await else { return };
     let mut without = set("db");
     without["spec"]["template"]["metadata"]["labels"] = json!({ "app": "db" });
-    let made = world.make_set(without).await;
+    let owner = world.create_set(without).await;
     let foreign: Service = from(json!({ "metadata": { "name": "db-primary" }, "spec": { "ports": [{ "port": 1 }] } }));
     world.api::<Service>().create(&PostParams::default(), &foreign).await.unwrap();
-    let hook = hook(&world).await;
-    // Waits until the webhook is asked.
-    create(&world, &pod(&made.metadata.uid.unwrap())).await.unwrap();
+    let hook = start_webhook(&world).await;
+    // Waits until the API server calls the webhook.
+    create(&world, &pod(&owner.metadata.uid.unwrap())).await.unwrap();
     let (sets, params) = (world.api::<StatefulSet>(), PatchParams::default());
-    let meant = json!({ "labels": { "regent.dev/inject": "enabled" }, "annotations": { "regent.dev/existing-data": "leave" } });
-    let joins = Patch::Merge(json!({ "spec": { "template": { "metadata": meant } } }));
-    let refused = sets.patch("db", &params, &joins).await.unwrap_err().to_string();
+    let metadata =
+        json!({ "labels": { "regent.dev/inject": "enabled" }, "annotations": { "regent.dev/existing-data": "leave" } });
+    let opt_in = Patch::Merge(json!({ "spec": { "template": { "metadata": metadata } } }));
+    let refused = sets.patch("db", &params, &opt_in).await.unwrap_err().to_string();
     assert!(refused.contains("Service db-primary was not created by Regent"), "{refused}");
     world.api::<Service>().delete("db-primary", &DeleteParams::default()).await.unwrap();
-    sets.patch("db", &params, &joins).await.expect("nothing is in the way");
-    end(&world, &hook).await;
+    sets.patch("db", &params, &opt_in).await.expect("nothing is in the way");
+    stop_webhook(&world, &hook).await;
 }
 
-/// What `kubectl delete statefulset --cascade=orphan` leaves belongs to the next one of that selector, which ends it pod by pod.
+/// The next StatefulSet with the same selector adopts and replaces the pods that `kubectl delete --cascade=orphan` leaves.
 #[tokio::test]
-async fn a_new_stateful_set_does_not_take_over_databases_that_run_without_regent() {
+async fn new_stateful_set_cannot_adopt_unmanaged_database_pods() {
     let Some(world) = world().await else { return };
-    let made = world.make_set(set("old")).await;
-    let hook = hook(&world).await;
-    let mut left = pod(&made.metadata.uid.unwrap());
-    create(&world, &left).await.unwrap();
+    let owner = world.create_set(set("old")).await;
+    let hook = start_webhook(&world).await;
+    let mut orphan = pod(&owner.metadata.uid.unwrap());
+    create(&world, &orphan).await.unwrap();
     let mut next = set("db");
     next["metadata"]["name"] = json!("next");
     let dry = PostParams { dry_run: true, ..PostParams::default() };
     world.api::<StatefulSet>().create(&dry, &from(next.clone())).await.expect("what runs is injected");
-    left["metadata"]["name"] = json!("db-1");
-    left["metadata"]["labels"].as_object_mut().unwrap().remove("regent.dev/inject");
-    world.api::<Pod>().create(&PostParams::default(), &from(left)).await.unwrap();
+    orphan["metadata"]["name"] = json!("db-1");
+    orphan["metadata"]["labels"].as_object_mut().unwrap().remove("regent.dev/inject");
+    world.api::<Pod>().create(&PostParams::default(), &from(orphan)).await.unwrap();
     let refused = world.api::<StatefulSet>().create(&dry, &from(next)).await.unwrap_err().to_string();
     assert!(refused.contains("regent.dev/existing-data"), "{refused}");
-    end(&world, &hook).await;
+    stop_webhook(&world, &hook).await;
 }
 
 #[tokio::test]
-async fn a_pod_without_the_label_is_made_while_the_webhook_is_down_and_one_with_it_waits() {
+async fn webhook_outage_blocks_only_pods_with_the_inject_label() {
     let Some(world) = world().await else { return };
-    let made = world.make_set(set("db")).await;
-    let hook = hook(&world).await;
-    let asking = pod(&made.metadata.uid.unwrap());
-    create(&world, &asking).await.unwrap();
+    let owner = world.create_set(set("db")).await;
+    let hook = start_webhook(&world).await;
+    let labeled = pod(&owner.metadata.uid.unwrap());
+    create(&world, &labeled).await.unwrap();
     world.api::<Pod>().delete("db-0", &DeleteParams::default().grace_period(0)).await.unwrap();
     hook.stop.cancel();
-    let mut other = asking.clone();
+    let mut other = labeled.clone();
     other["metadata"]["labels"].as_object_mut().unwrap().remove("regent.dev/inject");
     world.api::<Pod>().create(&PostParams::default(), &from(other)).await.unwrap();
     world.api::<Pod>().delete("db-0", &DeleteParams::default().grace_period(0)).await.unwrap();
     until("the webhook is down", async || {
-        world.api::<Pod>().create(&PostParams { dry_run: true, ..PostParams::default() }, &from(asking.clone())).await.err()
+        world.api::<Pod>().create(&PostParams { dry_run: true, ..PostParams::default() }, &from(labeled.clone())).await.err()
     })
     .await;
-    end(&world, &hook).await;
+    stop_webhook(&world, &hook).await;
 }
 
 #[tokio::test]
-async fn the_api_server_goes_on_calling_through_a_change_of_the_ca() {
+async fn api_server_still_calls_the_webhook_after_a_ca_rotation() {
     let Some(world) = world().await else { return };
-    let made = world.make_set(set("db")).await;
-    let hook = hook(&world).await;
-    let asking = pod(&made.metadata.uid.unwrap());
-    create(&world, &asking).await.unwrap();
+    let owner = world.create_set(set("db")).await;
+    let hook = start_webhook(&world).await;
+    let labeled = pod(&owner.metadata.uid.unwrap());
+    create(&world, &labeled).await.unwrap();
     let (dry, client) = (PostParams { dry_run: true, ..PostParams::default() }, world.client.clone());
-    // The clock of the rotation is ahead of the API server's by most of the CA's life; the certificates begin an hour before it,
-    // so lives are short enough that each is valid now: an hour of life from an hour ago.
-    let lives = Lives {
+    // The simulated clock runs ahead of the API server's by most of the CA's lifetime. Certificates are backdated by an hour, so
+    // with lifetimes below an hour each is already valid for the API server.
+    let lifetimes = Lifetimes {
         ca: std::time::Duration::from_secs(3000),
         serving: std::time::Duration::from_secs(2000),
         overlap: std::time::Duration::from_secs(100),
     };
-    let store = || Store::new(client.clone(), &world.namespace, "short", vec![host()], lives);
+    let store = || Store::new(client.clone(), &world.namespace, "short", vec![host()], lifetimes);
     let source = Source::Own(Box::new(Own { store: store(), configuration: Some(hook.name.clone()), client: client.clone() }));
     refresh(&source, &hook.serving).await.unwrap();
     let mut bundles = std::collections::BTreeSet::new();
@@ -297,10 +297,10 @@ async fn the_api_server_goes_on_calling_through_a_change_of_the_ca() {
         refresh(&source, &hook.serving).await.unwrap();
         bundles.insert(material.bundle);
     }
-    // Old alone, both, and new alone.
+    // Only the old CA, both, and only the new one.
     assert!(bundles.len() >= 3, "{} bundles", bundles.len());
-    let mut again = asking.clone();
+    let mut again = labeled.clone();
     again["metadata"]["name"] = json!("db-1");
     until("the API server trusts the new CA", async || world.api::<Pod>().create(&dry, &from(again.clone())).await.ok()).await;
-    end(&world, &hook).await;
+    stop_webhook(&world, &hook).await;
 }

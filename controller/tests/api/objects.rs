@@ -1,4 +1,4 @@
-//! What a StatefulSet gets, and what is left alone.
+//! The objects that the reconciler creates for a StatefulSet, and those that it must not change.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::support::{World, from, set, world};
 
 const SLICE_MANAGER: &str = "endpointslice.kubernetes.io/managed-by";
 
-/// Versions of everything of a namespace that the controller may write, without what Kubernetes makes there.
+/// The versions of all objects in the namespace that the controller may write, except those that Kubernetes creates.
 async fn versions(world: &World) -> BTreeMap<String, String> {
     let mut versions = BTreeMap::new();
     macro_rules! add {
@@ -26,7 +26,7 @@ async fn versions(world: &World) -> BTreeMap<String, String> {
                 let kubernetes =
                     metadata.labels.is_some_and(|labels| labels.get(SLICE_MANAGER).is_some_and(|by| by.ends_with("k8s.io")));
                 if !kubernetes && name != "ConfigMap kube-root-ca.crt" {
-                    // The status of a budget is for Kubernetes to write.
+                    // Kubernetes writes a PodDisruptionBudget's status, so only its generation is compared.
                     let spec = metadata.generation.filter(|_| stringify!($kind) == "PodDisruptionBudget");
                     versions.insert(name, spec.map(|spec| spec.to_string()).or(metadata.resource_version).unwrap());
                 }
@@ -44,11 +44,11 @@ async fn versions(world: &World) -> BTreeMap<String, String> {
 }
 
 #[tokio::test]
-async fn a_stateful_set_gets_its_objects_and_a_second_look_changes_nothing() {
+async fn stateful_set_gets_its_objects_and_reconciling_is_idempotent() {
     let Some(world) = world().await else { return };
-    let made = world.make_set(set("db")).await;
+    let created = world.create_set(set("db")).await;
     let reconciler = world.reconciler();
-    reconciler.look(&world.key("db"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
     let first = versions(&world).await;
     let names: Vec<&str> = first.keys().map(String::as_str).collect();
     assert_eq!(
@@ -67,7 +67,7 @@ async fn a_stateful_set_gets_its_objects_and_a_second_look_changes_nothing() {
             "Service db-routers",
         ]
     );
-    reconciler.look(&world.key("db"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
     assert_eq!(versions(&world).await, first);
 
     let slice = world.slice("db-primary-v4").await;
@@ -76,34 +76,34 @@ async fn a_stateful_set_gets_its_objects_and_a_second_look_changes_nothing() {
     assert_eq!(slice.metadata.labels.unwrap()["endpointslice.kubernetes.io/managed-by"], "regent.dev");
     let primary = world.service("db-primary").await.unwrap();
     assert!(primary.spec.unwrap().selector.is_none());
-    assert_eq!(primary.metadata.owner_references.unwrap()[0].uid, made.metadata.uid.unwrap());
+    assert_eq!(primary.metadata.owner_references.unwrap()[0].uid, created.metadata.uid.unwrap());
     let secret: Secret = world.api().get("db-regent").await.unwrap();
     let data = secret.data.unwrap();
     let keys: Vec<&str> = data.keys().map(String::as_str).collect();
     assert_eq!(keys, ["admin", "application", "ca.crt", "ca.key", "proxy-token", "replication", "token"]);
     let record: ConfigMap = world.api().get("db-regent").await.unwrap();
     assert_eq!(record.data.unwrap()["ca.crt"].as_bytes(), data["ca.crt"].0, "agents are known before their first word");
-    // The volumes outlive the StatefulSet, and so must what opens them.
+    // The volumes outlive the StatefulSet, so their passwords must too.
     assert!(secret.metadata.owner_references.is_none());
 }
 
 #[tokio::test]
-async fn a_set_whose_own_service_gives_its_pods_no_names_is_told_what_to_do() {
+async fn missing_or_non_headless_service_causes_an_event_with_a_remedy() {
     let Some(world) = world().await else { return };
-    world.make_set(set("db")).await;
+    world.create_set(set("db")).await;
     let reconciler = world.reconciler();
-    reconciler.look(&world.key("db"), Depth::Objects).await.unwrap();
-    let said = world.event("db", "NoPodNames").await;
-    assert!(said.contains("db-headless") && said.contains("does not exist"), "{said}");
+    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
+    let message = world.event("db", "NoPodNames").await;
+    assert!(message.contains("db-headless") && message.contains("does not exist"), "{message}");
 
     let mut plain = json!({ "metadata": { "name": "web" }, "spec": { "ports": [{ "port": 3306 }] } });
     world.api::<Service>().create(&PostParams::default(), &from(plain.clone())).await.unwrap();
     let mut other = set("web");
     other["spec"]["serviceName"] = json!("web");
-    world.make_set(other).await;
-    reconciler.look(&world.key("web"), Depth::Objects).await.unwrap();
-    let said = world.event("web", "NoPodNames").await;
-    assert!(said.contains("is not headless") && said.contains("clusterIP: None"), "{said}");
+    world.create_set(other).await;
+    reconciler.reconcile(&world.key("web"), Depth::Objects).await.unwrap();
+    let message = world.event("web", "NoPodNames").await;
+    assert!(message.contains("is not headless") && message.contains("clusterIP: None"), "{message}");
 
     plain["metadata"]["name"] = json!("good");
     plain["spec"]["clusterIP"] = json!("None");
@@ -111,35 +111,35 @@ async fn a_set_whose_own_service_gives_its_pods_no_names_is_told_what_to_do() {
     let mut third = set("good");
     third["spec"]["serviceName"] = json!("good");
     third["spec"]["replicas"] = json!(1);
-    world.make_set(third).await;
-    reconciler.look(&world.key("good"), Depth::Objects).await.unwrap();
-    // Told after the one about the Service would be.
+    world.create_set(third).await;
+    reconciler.reconcile(&world.key("good"), Depth::Objects).await.unwrap();
+    // This Event would come after one about the Service.
     world.event("good", "OneMember").await;
     let events = world.api::<k8s_openapi::api::events::v1::Event>().list(&ListParams::default()).await.unwrap().items;
-    let of_good =
+    let is_for_good =
         |event: &&k8s_openapi::api::events::v1::Event| event.regarding.as_ref().and_then(|on| on.name.as_deref()) == Some("good");
-    assert!(events.iter().filter(of_good).all(|event| event.reason.as_deref() != Some("NoPodNames")));
+    assert!(events.iter().filter(is_for_good).all(|event| event.reason.as_deref() != Some("NoPodNames")));
 }
 
 #[tokio::test]
-async fn a_service_that_is_not_ours_is_left_alone_and_nothing_is_made() {
+async fn foreign_service_is_not_modified_and_no_objects_are_created() {
     let Some(world) = world().await else { return };
-    world.make_set(set("db")).await;
+    world.create_set(set("db")).await;
     let foreign: Service = from(json!({ "metadata": { "name": "db-primary" }, "spec": { "ports": [{ "port": 1 }] } }));
     world.api::<Service>().create(&PostParams::default(), &foreign).await.unwrap();
     let before = versions(&world).await;
-    world.reconciler().look(&world.key("db"), Depth::Objects).await.unwrap();
+    world.reconciler().reconcile(&world.key("db"), Depth::Objects).await.unwrap();
     assert_eq!(versions(&world).await, before);
     let text = world.event("db", "NameTaken").await;
     assert!(text.contains("Service db-primary") && text.contains("regent.dev/cluster"), "{text}");
 }
 
 #[tokio::test]
-async fn clusters_of_one_name_in_two_namespaces_do_not_meet() {
+async fn clusters_of_the_same_name_in_two_namespaces_are_independent() {
     let (Some(one), Some(other)) = (world().await, world().await) else { return };
     for world in [&one, &other] {
-        world.make_set(set("db")).await;
-        world.reconciler().look(&world.key("db"), Depth::Objects).await.unwrap();
+        world.create_set(set("db")).await;
+        world.reconciler().reconcile(&world.key("db"), Depth::Objects).await.unwrap();
     }
     let secrets = [one.api::<Secret>().get("db-regent").await.unwrap(), other.api::<Secret>().get("db-regent").await.unwrap()];
     let [one_data, other_data] = secrets.map(|secret| secret.data.unwrap());
@@ -154,12 +154,12 @@ async fn two_stateful_sets_cannot_share_a_cluster() {
     let Some(world) = world().await else { return };
     let mut second = set("two");
     second["spec"]["template"]["metadata"]["labels"]["regent.dev/cluster"] = json!("db");
-    world.make_set(set("db")).await;
-    world.make_set(second).await;
+    world.create_set(set("db")).await;
+    world.create_set(second).await;
     let reconciler = world.reconciler();
-    reconciler.look(&world.key("db"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
     let before = versions(&world).await;
-    reconciler.look(&world.key("two"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.key("two"), Depth::Objects).await.unwrap();
     assert_eq!(versions(&world).await, before);
     let text = world.event("two", "NameTaken").await;
     assert!(text.contains("belongs to the cluster of StatefulSet db"), "{text}");
@@ -170,31 +170,31 @@ async fn a_template_that_cannot_be_injected_gets_an_event_and_no_objects() {
     let Some(world) = world().await else { return };
     let mut wrong = set("db");
     wrong["spec"]["template"]["spec"]["hostNetwork"] = json!(true);
-    world.make_set(wrong).await;
-    world.reconciler().look(&world.key("db"), Depth::Objects).await.unwrap();
+    world.create_set(wrong).await;
+    world.reconciler().reconcile(&world.key("db"), Depth::Objects).await.unwrap();
     assert!(versions(&world).await.is_empty());
     assert!(world.event("db", "HostNetwork").await.contains("remove it"));
 }
 
 #[tokio::test]
-async fn a_stateful_set_without_a_pod_number_0_is_no_cluster_unless_it_was_founded_before() {
+async fn nonzero_start_ordinal_is_refused_until_the_cluster_is_bootstrapped() {
     let Some(world) = world().await else { return };
-    let mut late = set("db");
-    late["spec"]["ordinals"] = json!({ "start": 1 });
-    world.make_set(late).await;
+    let mut shifted = set("db");
+    shifted["spec"]["ordinals"] = json!({ "start": 1 });
+    world.create_set(shifted).await;
     let reconciler = world.reconciler();
-    reconciler.look(&world.key("db"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
     assert!(versions(&world).await.is_empty());
     let text = world.event("db", "FirstOrdinal").await;
     assert!(text.contains("spec.ordinals.start is 1") && text.contains("set start to 0"), "{text}");
     let start = |start: i32| Patch::Merge(json!({ "spec": { "ordinals": { "start": start } } }));
     world.api::<StatefulSet>().patch("db", &PatchParams::default(), &start(0)).await.unwrap();
-    reconciler.look(&world.key("db"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
     let claim = Patch::Merge(json!({ "data": { "founded": "nonce" } }));
     world.api::<ConfigMap>().patch("db-regent", &PatchParams::default(), &claim).await.unwrap();
     world.api::<StatefulSet>().patch("db", &PatchParams::default(), &start(1)).await.unwrap();
     world.api::<Service>().delete("db-peers", &DeleteParams::default()).await.unwrap();
-    reconciler.look(&world.key("db"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
     assert!(world.service("db-peers").await.is_some(), "a founded cluster goes on without its first member");
 }
 
@@ -204,34 +204,34 @@ async fn one_and_two_replicas_are_warned_about() {
     for (name, replicas, reason) in [("one", 1, "OneMember"), ("two", 2, "TwoMembers")] {
         let mut small = set(name);
         small["spec"]["replicas"] = json!(replicas);
-        world.make_set(small).await;
-        world.reconciler().look(&world.key(name), Depth::Objects).await.unwrap();
+        world.create_set(small).await;
+        world.reconciler().reconcile(&world.key(name), Depth::Objects).await.unwrap();
         assert!(world.event(name, reason).await.contains("set replicas to 3"));
     }
 }
 
 #[tokio::test]
-async fn the_users_own_budget_is_left_alone() {
+async fn no_disruption_budget_is_created_if_the_user_has_one() {
     let Some(world) = world().await else { return };
     let own =
         json!({ "metadata": { "name": "own" }, "spec": { "minAvailable": 1, "selector": { "matchLabels": { "app": "db" } } } });
     world.api::<PodDisruptionBudget>().create(&PostParams::default(), &from(own)).await.unwrap();
-    world.make_set(set("db")).await;
-    world.reconciler().look(&world.key("db"), Depth::Objects).await.unwrap();
+    world.create_set(set("db")).await;
+    world.reconciler().reconcile(&world.key("db"), Depth::Objects).await.unwrap();
     assert!(world.api::<PodDisruptionBudget>().get_opt("db-regent").await.unwrap().is_none());
 }
 
 #[tokio::test]
-async fn a_secret_and_a_claimed_record_are_never_written_again() {
+async fn existing_secret_and_claimed_bootstrap_record_are_not_overwritten() {
     let Some(world) = world().await else { return };
-    let made = world.make_set(set("db")).await;
-    let mine: Secret = from(json!({ "metadata": { "name": "db-regent" }, "stringData": { "admin": "mine" } }));
-    world.api::<Secret>().create(&PostParams::default(), &mine).await.unwrap();
+    let created = world.create_set(set("db")).await;
+    let existing: Secret = from(json!({ "metadata": { "name": "db-regent" }, "stringData": { "admin": "mine" } }));
+    world.api::<Secret>().create(&PostParams::default(), &existing).await.unwrap();
     let reconciler = world.reconciler();
-    reconciler.look(&world.key("db"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
     let claim = Patch::Merge(json!({ "data": { "founded": "nonce" } }));
     world.api::<ConfigMap>().patch("db-regent", &PatchParams::default(), &claim).await.unwrap();
-    reconciler.look(&world.key("db"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
     let secret: Secret = world.api().get("db-regent").await.unwrap();
     assert_eq!(
         secret.data.unwrap().into_iter().map(|(key, value)| (key, value.0)).collect::<Vec<_>>(),
@@ -239,31 +239,31 @@ async fn a_secret_and_a_claimed_record_are_never_written_again() {
     );
     let record: ConfigMap = world.api().get("db-regent").await.unwrap();
     assert_eq!(record.data.unwrap()["founded"], "nonce");
-    // Nor is a lost one made anew while a pod has a copy of it.
-    world.make_pod(&made, "db-0", "10.0.0.1").await;
+    // A deleted Secret is not recreated while a pod has a copy of it.
+    world.create_pod(&created, "db-0", "10.0.0.1").await;
     world.api::<Secret>().delete("db-regent", &DeleteParams::default()).await.unwrap();
-    reconciler.look(&world.key("db"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
     assert!(world.api::<Secret>().get_opt("db-regent").await.unwrap().is_none());
-    let said = world.event("db", "SecretMissing").await;
-    assert!(said.contains("from a backup") && said.contains("pod db-0"), "{said}");
+    let message = world.event("db", "SecretMissing").await;
+    assert!(message.contains("from a backup") && message.contains("pod db-0"), "{message}");
     world.api::<Pod>().delete("db-0", &DeleteParams::default().grace_period(0)).await.unwrap();
-    reconciler.look(&world.key("db"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
     world.api::<Secret>().get("db-regent").await.expect("nobody has the old one, and the servers take the new one's passwords");
     world.event("db", "SecretRenewed").await;
 }
 
 #[tokio::test]
-async fn passwords_and_record_live_as_long_as_the_volumes_whenever_that_is_decided() {
+async fn bootstrap_record_follows_volume_retention_and_the_secret_is_always_kept() {
     let Some(world) = world().await else { return };
     let retention = |when: &str| json!({ "whenDeleted": when, "whenScaled": "Retain" });
-    let mut passing = set("db");
-    passing["spec"]["persistentVolumeClaimRetentionPolicy"] = retention("Delete");
-    world.make_set(passing).await;
+    let mut ephemeral = set("db");
+    ephemeral["spec"]["persistentVolumeClaimRetentionPolicy"] = retention("Delete");
+    world.create_set(ephemeral).await;
     let reconciler = world.reconciler();
     for (when, owned) in [("Delete", true), ("Retain", false), ("Delete", true)] {
         let change = Patch::Merge(json!({ "spec": { "persistentVolumeClaimRetentionPolicy": retention(when) } }));
         world.api::<StatefulSet>().patch("db", &PatchParams::default(), &change).await.unwrap();
-        reconciler.look(&world.key("db"), Depth::Objects).await.unwrap();
+        reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
         let record: ConfigMap = world.api().get("db-regent").await.unwrap();
         assert_eq!(record.metadata.owner_references.is_some_and(|owners| !owners.is_empty()), owned, "{when}");
         let secret: Secret = world.api().get("db-regent").await.unwrap();
@@ -272,49 +272,49 @@ async fn passwords_and_record_live_as_long_as_the_volumes_whenever_that_is_decid
 }
 
 #[tokio::test]
-async fn a_pod_that_waits_for_good_is_told_of() {
+async fn gated_pod_that_was_not_injected_causes_an_event() {
     let Some(world) = world().await else { return };
-    let made = world.make_set(set("db")).await;
+    let created = world.create_set(set("db")).await;
     let mut pod = set("db")["spec"]["template"].clone();
     let owner =
-        json!({ "apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": made.metadata.uid, "controller": true });
+        json!({ "apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": created.metadata.uid, "controller": true });
     pod["metadata"]["name"] = json!("db-0");
     pod["metadata"]["ownerReferences"] = json!([owner]);
     pod["spec"]["schedulingGates"] = json!([{ "name": "regent.dev/inject" }]);
     pod["spec"]["serviceAccountName"] = json!("default");
     pod["spec"]["volumes"] = json!([{ "name": "data", "emptyDir": {} }]);
     world.api::<Pod>().create(&PostParams::default(), &from(pod)).await.unwrap();
-    world.reconciler().look(&world.key("db"), Depth::Objects).await.unwrap();
+    world.reconciler().reconcile(&world.key("db"), Depth::Objects).await.unwrap();
     assert!(world.event("db", "NotInjected").await.contains("delete pod db-0"));
 }
 
 #[tokio::test]
-async fn slices_that_a_deleted_stateful_set_left_behind_belong_to_the_next_one() {
+async fn orphaned_slices_are_adopted_by_the_next_stateful_set() {
     let Some(world) = world().await else { return };
-    let made = world.make_set(set("db")).await;
+    let created = world.create_set(set("db")).await;
     let reconciler = world.reconciler();
-    reconciler.look(&world.key("db"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
     let orphan = Patch::Merge(json!({ "metadata": { "ownerReferences": null } }));
     world.api::<EndpointSlice>().patch("db-primary-v4", &PatchParams::default(), &orphan).await.unwrap();
-    reconciler.look(&world.key("db"), Depth::Objects).await.unwrap();
+    reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
     let owners = world.slice("db-primary-v4").await.metadata.owner_references.unwrap();
-    assert_eq!(Some(&owners[0].uid), made.metadata.uid.as_ref());
+    assert_eq!(Some(&owners[0].uid), created.metadata.uid.as_ref());
 }
 
-/// As on OpenShift: the API server of these tests has the same rule.
+/// As on OpenShift, this API server requires the delete permission to change an owner reference.
 #[tokio::test]
-async fn orphans_are_kept_in_order_where_only_who_may_delete_them_may_adopt_them() {
+async fn orphans_that_cannot_be_adopted_are_reported_and_do_not_block_reconciling() {
     let Some(world) = world().await else { return };
-    world.make_set(set("db")).await;
-    world.reconciler().look(&world.key("db"), Depth::Objects).await.unwrap();
+    world.create_set(set("db")).await;
+    world.reconciler().reconcile(&world.key("db"), Depth::Objects).await.unwrap();
     let orphan = Patch::Merge(json!({ "metadata": { "ownerReferences": null } }));
     for name in ["db-primary", "db-peers"] {
         world.api::<Service>().patch(name, &PatchParams::default(), &orphan).await.unwrap();
     }
     world.api::<EndpointSlice>().patch("db-primary-v4", &PatchParams::default(), &orphan).await.unwrap();
     world.api::<Service>().delete("db-routers", &DeleteParams::default()).await.unwrap();
-    world.reconciler_that_deletes_nothing().await.look(&world.key("db"), Depth::Objects).await.unwrap();
+    world.reconciler_without_delete().await.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
     assert!(world.service("db-routers").await.is_some(), "the look came to its end");
-    let told = world.event("db", "Orphans").await;
-    assert!(told.contains("Service db-primary") && !told.contains("db-routers"), "{told}");
+    let message = world.event("db", "Orphans").await;
+    assert!(message.contains("Service db-primary") && !message.contains("db-routers"), "{message}");
 }

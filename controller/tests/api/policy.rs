@@ -5,7 +5,7 @@ use kube::api::{Api, DeleteParams, PostParams};
 use regent_controller::policy::fault;
 use serde_json::json;
 
-use crate::support::{TEST, from, world};
+use crate::support::{TEST_LABEL, from, world};
 
 #[tokio::test]
 async fn a_policy_that_is_missing_not_bound_or_only_warns_is_noticed() {
@@ -14,7 +14,7 @@ async fn a_policy_that_is_missing_not_bound_or_only_warns_is_noticed() {
     let policies: Api<ValidatingAdmissionPolicy> = Api::all(client.clone());
     let bindings: Api<ValidatingAdmissionPolicyBinding> = Api::all(client.clone());
     assert!(fault(client, name).await.unwrap().is_some_and(|fault| fault.contains("no such")));
-    let metadata = json!({ "name": name, "labels": { TEST: "api" } });
+    let metadata = json!({ "name": name, "labels": { TEST_LABEL: "api" } });
     let rule = json!({ "apiGroups": [""], "apiVersions": ["v1"], "operations": ["UPDATE"], "resources": ["configmaps"] });
     let constraints =
         json!({ "resourceRules": [rule], "namespaceSelector": { "matchLabels": { "kubernetes.io/metadata.name": name } } });

@@ -1,4 +1,4 @@
-//! What clients without rights can do to the controller's ports.
+//! What unauthorized clients can do to the controller's ports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,14 +21,14 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::database::world_with_kind;
-use crate::rest::{Asker, anonymous, serve, token};
-use crate::support::{LIMIT, World, from, set, until, world};
+use crate::database::world_with_crds;
+use crate::rest::{ApiClient, anonymous, serve, token};
+use crate::support::{TIMEOUT, World, from, set, until, world};
 
 /// Reads the whole body. Its deadline frees no connection during a test.
-struct Patient(Arc<Notify>);
+struct BodyReader(Arc<Notify>);
 
-impl Service for Patient {
+impl Service for BodyReader {
     fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
         Box::pin(async {
             self.0.notify_one();
@@ -38,7 +38,7 @@ impl Service for Patient {
     }
 
     fn timeout(&self) -> Duration {
-        LIMIT * 10
+        TIMEOUT * 10
     }
 }
 
@@ -50,15 +50,15 @@ async fn send(port: u16, text: &str) -> TcpStream {
 
 async fn status_line(stream: &mut TcpStream) -> String {
     let mut line = [0; 12];
-    let read = timeout(LIMIT, stream.read_exact(&mut line)).await;
-    assert_in_time!(read.is_ok(), "no reply within {LIMIT:?}");
+    let read = timeout(TIMEOUT, stream.read_exact(&mut line)).await;
+    assert_in_time!(read.is_ok(), "no reply within {TIMEOUT:?}");
     String::from_utf8_lossy(&line).into_owned()
 }
 
-async fn webhook(world: &World, client: kube::Client) -> Asker {
+async fn webhook(world: &World, client: kube::Client) -> ApiClient {
     let (events, metrics) = (world.events.clone(), Arc::clone(&world.metrics));
     let service = Webhook { options: Options::new("regent:test"), client, events, metrics };
-    Asker { port: serve(service, CancellationToken::new()).await, token: String::new() }
+    ApiClient { port: serve(service, CancellationToken::new()).await, token: String::new() }
 }
 
 #[tokio::test]
@@ -68,18 +68,18 @@ async fn idle_and_slow_connections_neither_block_a_probe_nor_end_a_request() {
     let files = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     rustix::process::setrlimit(rustix::process::Resource::Nofile, rustix::process::Rlimit { current: files.maximum, ..files })
         .unwrap();
-    for beginning in ["", "GET / HT", "GET / HTTP/1.1\r\n\r\n", SLOW_BODY] {
-        let began = Arc::new(Notify::new());
-        let port = serve(Patient(Arc::clone(&began)), CancellationToken::new()).await;
+    for prefix in ["", "GET / HT", "GET / HTTP/1.1\r\n\r\n", SLOW_BODY] {
+        let started = Arc::new(Notify::new());
+        let port = serve(BodyReader(Arc::clone(&started)), CancellationToken::new()).await;
         let mut running = send(port, SLOW_BODY).await;
-        began.notified().await;
+        started.notified().await;
         let mut flood = Vec::new();
         for _ in 0..600 {
-            flood.push(send(port, beginning).await);
+            flood.push(send(port, prefix).await);
         }
-        assert_eq!(status_line(&mut send(port, "GET / HTTP/1.1\r\n\r\n").await).await, "HTTP/1.1 200", "{beginning:?}");
+        assert_eq!(status_line(&mut send(port, "GET / HTTP/1.1\r\n\r\n").await).await, "HTTP/1.1 200", "{prefix:?}");
         running.write_all(b"x").await.unwrap();
-        assert_eq!(status_line(&mut running).await, "HTTP/1.1 200", "{beginning:?}");
+        assert_eq!(status_line(&mut running).await, "HTTP/1.1 200", "{prefix:?}");
     }
 }
 
@@ -94,7 +94,7 @@ async fn the_webhook_buffers_few_large_reviews_at_a_time() {
     assert_eq!(select_all(uploads.iter_mut().map(|upload| Box::pin(status_line(upload)))).await.0, "HTTP/1.1 429");
     let request = json!({ "uid": "u", "name": "x".repeat(1 << 20) });
     let large = json!({ "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "request": request });
-    assert_eq!(caller.ask("POST", "/inject", large).await.0, 200);
+    assert_eq!(caller.call("POST", "/inject", large).await.0, 200);
 }
 
 #[tokio::test]
@@ -107,13 +107,13 @@ async fn a_forged_review_reads_nothing_from_the_api_server() {
         json!({ "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "request": request })
     };
     let caller = webhook(&world, anonymous().await).await;
-    let (status, answer) = caller.ask("POST", "/inject", review(&format!("{}/secrets/s?", world.namespace))).await;
+    let (status, answer) = caller.call("POST", "/inject", review(&format!("{}/secrets/s?", world.namespace))).await;
     assert_eq!(status, 400, "{answer}");
-    let (_, answer) = caller.ask("POST", "/inject", review(&world.namespace)).await;
+    let (_, answer) = caller.call("POST", "/inject", review(&world.namespace)).await;
     assert_eq!(answer["response"]["status"]["message"], "regent: cannot check for existing workloads: see the controller's log");
 }
 
-/// A stream that has delivered an event. The API server ends watches until it knows the new rights and the new kind.
+/// A stream that has delivered an event. The API server ends watches until it has loaded the new permissions and CRD.
 async fn established(open: &impl AsyncFn() -> Response<Incoming>) -> Response<Incoming> {
     until("a stream delivers an event", async || {
         let mut stream = open().await;
@@ -126,7 +126,7 @@ async fn established(open: &impl AsyncFn() -> Response<Incoming>) -> Response<In
 
 #[tokio::test]
 async fn one_user_cannot_hold_all_event_streams() {
-    let (Some(first), Some(second)) = (world_with_kind().await, world().await) else { return };
+    let (Some(first), Some(second)) = (world_with_crds().await, world().await) else { return };
     let port = serve(Rest::new(anonymous().await), CancellationToken::new()).await;
     let user = async |world: &World| {
         world
@@ -134,8 +134,9 @@ async fn one_user_cannot_hold_all_event_streams() {
             .create(&PostParams::default(), &Database::new("shop", from(json!({ "engine": "mysql" }))))
             .await
             .unwrap();
-        let (user, path) = (Asker { port, token: token(world).await }, format!("/api/v1/events?namespace={}", world.namespace));
-        async move || user.begin("GET", &path, String::new()).await
+        let (user, path) =
+            (ApiClient { port, token: token(world).await }, format!("/api/v1/events?namespace={}", world.namespace));
+        async move || user.send("GET", &path, String::new()).await
     };
     let (greedy, other) = (user(&first).await, user(&second).await);
     let mut streams = Vec::new();
@@ -144,5 +145,5 @@ async fn one_user_cannot_hold_all_event_streams() {
     }
     let _admitted = established(&other).await;
     assert_eq!(greedy().await.status(), 503);
-    assert_in_time!(timeout(LIMIT, streams.remove(0).collect()).await.is_ok(), "the oldest stream did not end");
+    assert_in_time!(timeout(TIMEOUT, streams.remove(0).collect()).await.is_ok(), "the oldest stream did not end");
 }

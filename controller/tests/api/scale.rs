@@ -1,4 +1,4 @@
-//! A StatefulSet that gets smaller, and agents that answer.
+//! Scaling down a StatefulSet, against mock agents.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -12,13 +12,13 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::{DeleteParams, Patch, PatchParams};
-use regent_controller::cluster::agents::{remove, serves, view};
+use regent_controller::cluster::agents::{is_primary, remove, view};
 use regent_controller::cluster::queue::Depth;
 use regent_controller::cluster::secrets::Tokens;
 use regent_controller::cluster::trust::Trust;
 use regent_controller::http::{Port, Reply, Service, reply};
 use regent_controller::names::ClusterName;
-use regent_controller::webhook::certificates::{Lives, Material, Stored, next};
+use regent_controller::webhook::certificates::{Lifetimes, Material, SecretData, next};
 use regent_controller::webhook::serving::Serving;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
@@ -27,22 +27,22 @@ use crate::support::{KEY, set, world};
 
 /// The agents of a cluster, all behind one port.
 #[derive(Default)]
-struct Agents {
+struct MockAgents {
     members: Mutex<Vec<u64>>,
     token: String,
-    asked: AtomicU32,
+    requests: AtomicU32,
 }
 
 /// A server's certificate, and the CA that signed it.
 fn identity() -> (Arc<rustls::ServerConfig>, String) {
-    let made = next(&Stored::new(), &["agent".to_owned()], &Lives::default(), Timestamp::now()).unwrap().unwrap();
-    let material = Material::of(&made).unwrap();
+    let data = next(&SecretData::new(), &["agent".to_owned()], &Lifetimes::default(), Timestamp::now()).unwrap().unwrap();
+    let material = Material::of(&data).unwrap();
     let serving = Arc::new(Serving::default());
     serving.set(&material.certificate, &material.key).unwrap();
     (serving.config().unwrap(), String::from_utf8(material.bundle).unwrap())
 }
 
-impl Agents {
+impl MockAgents {
     fn view(&self) -> Value {
         let member = |id: &u64| json!({ "id": id, "name": format!("db-{}", id - 1), "peer_address": format!("db-{}.db-peers.shop.svc:7001", id - 1), "state": if *id == 1 { "running" } else { "streaming" } });
         let members: Vec<Value> = self.members.lock().unwrap().iter().map(member).collect();
@@ -50,24 +50,24 @@ impl Agents {
     }
 }
 
-impl Service for Agents {
+impl Service for MockAgents {
     fn answer(&self, request: Request<Incoming>) -> BoxFuture<'_, Reply> {
-        self.asked.fetch_add(1, Ordering::Relaxed);
+        self.requests.fetch_add(1, Ordering::Relaxed);
         let path = request.uri().path().to_owned();
         let answer = match (request.method(), path.strip_prefix("/members/")) {
             (&Method::GET, None) => reply(StatusCode::OK, "application/json", self.view().to_string()),
             (&Method::DELETE, Some(id)) => {
                 let given = request.headers().get("authorization").map(|value| value.to_str().unwrap().to_owned());
-                // As agents do: fewer than three voters tolerate no loss, which takes somebody's word.
-                let right = given == Some(format!("Bearer {}", self.token));
+                // Like real agents: fewer than three voters tolerate no failure, so the removal needs `force`.
+                let authorized = given == Some(format!("Bearer {}", self.token));
                 let forced = request.uri().query().is_some_and(|query| query.contains("force=true"));
-                if right && !forced && self.members.lock().unwrap().len() <= 3 {
+                if authorized && !forced && self.members.lock().unwrap().len() <= 3 {
                     reply(
                         StatusCode::CONFLICT,
                         "text/plain",
                         "2 voters tolerate the loss of none: add a member first, or say force",
                     )
-                } else if right {
+                } else if authorized {
                     self.members.lock().unwrap().retain(|member| member.to_string() != id);
                     reply(StatusCode::OK, "application/json", "{}")
                 } else {
@@ -81,105 +81,110 @@ impl Service for Agents {
 }
 
 #[tokio::test]
-async fn members_leave_one_at_a_time_when_the_stateful_set_gets_smaller() {
+async fn members_are_removed_one_at_a_time_after_a_scale_down() {
     let Some(world) = world().await else { return };
     let name = ClusterName::parse("db").unwrap();
     let token = Tokens::new(KEY).of(&world.namespace, &name);
-    let agents = Arc::new(Agents { members: Mutex::new(vec![1, 2, 3, 4, 5]), token, ..Agents::default() });
-    let (config, authority) = identity();
+    let agents = Arc::new(MockAgents { members: Mutex::new(vec![1, 2, 3, 4, 5]), token, ..MockAgents::default() });
+    let (config, ca) = identity();
     let port = Port::open(0).await.unwrap();
     let reconciler = world.reconciler_for(port.number().unwrap());
     let stop = CancellationToken::new();
     tokio::spawn(port.serve(Some(config), Arc::clone(&agents) as Arc<dyn Service>, stop.clone()));
     let mut five = set("db");
     five["spec"]["replicas"] = json!(5);
-    let made = world.make_set(five).await;
+    let owner = world.create_set(five).await;
     for number in 0..5 {
-        world.make_pod(&made, &format!("db-{number}"), "127.0.0.1").await;
+        world.create_pod(&owner, &format!("db-{number}"), "127.0.0.1").await;
     }
     let key = world.key("db");
-    reconciler.look(&key, Depth::Objects).await.unwrap();
+    reconciler.reconcile(&key, Depth::Objects).await.unwrap();
     assert_eq!(*agents.members.lock().unwrap(), [1, 2, 3, 4, 5]);
     let record = world.api::<ConfigMap>();
-    let say = async |authority: Option<&str>| {
-        let data = Patch::Merge(json!({ "data": { "ca.crt": authority } }));
+    let publish_ca = async |ca: Option<&str>| {
+        let data = Patch::Merge(json!({ "data": { "ca.crt": ca } }));
         record.patch("db-regent", &PatchParams::default(), &data).await.unwrap();
     };
-    say(None).await;
-    reconciler.look(&key, Depth::Janitor).await.unwrap();
+    publish_ca(None).await;
+    reconciler.reconcile(&key, Depth::Janitor).await.unwrap();
     assert_eq!(world.role_of("db-1").await, "replica", "older agents have not said who signed for them");
-    say(Some(&identity().1)).await;
-    let asked = agents.asked.load(Ordering::Relaxed);
-    reconciler.look(&key, Depth::Janitor).await.unwrap();
-    assert_eq!(agents.asked.load(Ordering::Relaxed), asked, "another CA has signed for whoever answers: nothing is said to him");
-    say(Some(&authority)).await;
+    publish_ca(Some(&identity().1)).await;
+    let requests = agents.requests.load(Ordering::Relaxed);
+    reconciler.reconcile(&key, Depth::Janitor).await.unwrap();
+    assert_eq!(
+        agents.requests.load(Ordering::Relaxed),
+        requests,
+        "another CA has signed for whoever answers: nothing is said to him"
+    );
+    publish_ca(Some(&ca)).await;
     let evictable = async || {
         let budget: PodDisruptionBudget = world.api().get("db-regent").await.unwrap();
         budget.spec.unwrap().max_unavailable
     };
-    // Its volume is new: the pod is ready, and has no copy yet.
+    // A pod with a new volume is ready, but has no data yet.
     agents.members.lock().unwrap().retain(|member| *member != 4);
-    reconciler.look(&key, Depth::Janitor).await.unwrap();
+    reconciler.reconcile(&key, Depth::Janitor).await.unwrap();
     assert_eq!(evictable().await, Some(IntOrString::Int(0)));
-    reconciler.look(&key, Depth::Objects).await.unwrap();
+    reconciler.reconcile(&key, Depth::Objects).await.unwrap();
     assert_eq!(evictable().await, Some(IntOrString::Int(0)), "the next deep look leaves it");
     *agents.members.lock().unwrap() = vec![1, 2, 3, 4, 5];
-    reconciler.look(&key, Depth::Janitor).await.unwrap();
+    reconciler.reconcile(&key, Depth::Janitor).await.unwrap();
     assert_eq!(evictable().await, Some(IntOrString::Int(1)));
     let smaller = Patch::Merge(json!({ "spec": { "replicas": 3 } }));
     world.api::<k8s_openapi::api::apps::v1::StatefulSet>().patch("db", &PatchParams::default(), &smaller).await.unwrap();
-    reconciler.look(&key, Depth::Objects).await.unwrap();
+    reconciler.reconcile(&key, Depth::Objects).await.unwrap();
     assert_eq!(*agents.members.lock().unwrap(), [1, 2, 3, 4, 5], "the pods run: they leave by themselves");
     for number in 2..5 {
         world.api::<Pod>().delete(&format!("db-{number}"), &DeleteParams::default().grace_period(0)).await.unwrap();
     }
-    reconciler.look(&key, Depth::Objects).await.unwrap();
+    reconciler.reconcile(&key, Depth::Objects).await.unwrap();
     assert_eq!(*agents.members.lock().unwrap(), [1, 2, 3, 4]);
-    reconciler.look(&key, Depth::Janitor).await.unwrap();
-    reconciler.look(&key, Depth::Janitor).await.unwrap();
+    reconciler.reconcile(&key, Depth::Janitor).await.unwrap();
+    reconciler.reconcile(&key, Depth::Janitor).await.unwrap();
     assert_eq!(*agents.members.lock().unwrap(), [1, 2, 3]);
     assert!(world.event("db", "MemberRemoved").await.contains("db-"));
-    // A smaller cluster tolerates less, as whoever made it smaller wants.
+    // Scaling below three is explicit consent to less fault tolerance.
     let two = Patch::Merge(json!({ "spec": { "replicas": 2 } }));
     world.api::<k8s_openapi::api::apps::v1::StatefulSet>().patch("db", &PatchParams::default(), &two).await.unwrap();
-    reconciler.look(&key, Depth::Janitor).await.unwrap();
+    reconciler.reconcile(&key, Depth::Janitor).await.unwrap();
     assert_eq!(*agents.members.lock().unwrap(), [1, 2]);
     stop.cancel();
 }
 
-/// A pod that was deleted by force runs on for a while, and clients must find it.
+/// A force-deleted pod keeps running for a while, and clients must still find it.
 #[tokio::test]
-async fn an_agent_tells_whether_a_pod_that_is_gone_from_the_api_serves_still() {
-    let agents = Arc::new(Agents { members: Mutex::new(vec![1, 2]), ..Agents::default() });
+async fn agent_reports_whether_a_deleted_pod_is_still_the_primary() {
+    let agents = Arc::new(MockAgents { members: Mutex::new(vec![1, 2]), ..MockAgents::default() });
     let port = Port::open(0).await.unwrap();
-    let (config, authority) = identity();
+    let (config, ca) = identity();
     let (host, number, stop) = (IpAddr::from([127, 0, 0, 1]), port.number().unwrap(), CancellationToken::new());
     let served = tokio::spawn(port.serve(Some(config), agents, stop.clone()));
-    let trust = Trust::by(Some(&authority));
-    assert!(serves(host, number, &trust, "shop", "db-0").await);
-    assert!(!serves(host, number, &trust, "shop", "db-1").await, "the address is another pod's by now");
-    assert!(!serves(host, number, &trust, "office", "db-0").await, "that pod is of a namesake in another namespace");
+    let trust = Trust::from_pem(Some(&ca));
+    assert!(is_primary(host, number, &trust, "shop", "db-0").await);
+    assert!(!is_primary(host, number, &trust, "shop", "db-1").await, "the address is another pod's by now");
+    assert!(!is_primary(host, number, &trust, "office", "db-0").await, "that pod is of a namesake in another namespace");
     stop.cancel();
     served.await.unwrap();
-    assert!(!serves(host, number, &trust, "shop", "db-0").await);
+    assert!(!is_primary(host, number, &trust, "shop", "db-0").await);
 }
 
 #[tokio::test]
-async fn a_token_is_shown_to_nobody_but_the_clusters_own_agents() {
-    let agents = Arc::new(Agents { members: Mutex::new(vec![1, 2, 3, 4]), token: "second".to_owned(), ..Agents::default() });
+async fn token_is_sent_only_to_agents_verified_by_the_cluster_ca() {
+    let agents =
+        Arc::new(MockAgents { members: Mutex::new(vec![1, 2, 3, 4]), token: "second".to_owned(), ..MockAgents::default() });
     let port = Port::open(0).await.unwrap();
-    let (config, authority) = identity();
+    let (config, ca) = identity();
     let (host, number, stop) = (IpAddr::from([127, 0, 0, 1]), port.number().unwrap(), CancellationToken::new());
     let served = tokio::spawn(port.serve(Some(config), Arc::clone(&agents) as Arc<dyn Service>, stop.clone()));
     let tokens = || ["first", "second"].map(str::to_owned);
     for other in [identity().1, "no certificate".to_owned()] {
-        let refused = remove(host, number, &Trust::by(Some(&other)), 4, tokens()).await.unwrap_err().to_string();
+        let refused = remove(host, number, &Trust::from_pem(Some(&other)), 4, tokens()).await.unwrap_err().to_string();
         assert!(refused.contains("certificate"), "{refused}");
     }
     let refused = remove(host, number, &Trust::of(None), 4, tokens()).await.unwrap_err().to_string();
     assert!(refused.contains("API token was not sent"), "{refused}");
-    assert_eq!(agents.asked.load(Ordering::Relaxed), 0, "nothing was said");
-    let trust = Trust::by(Some(&authority));
+    assert_eq!(agents.requests.load(Ordering::Relaxed), 0, "nothing was said");
+    let trust = Trust::from_pem(Some(&ca));
     assert!(remove(host, number, &trust, 4, ["first".to_owned()]).await.is_err());
     remove(host, number, &trust, 4, tokens()).await.unwrap();
     assert_eq!(view(host, number, &trust).await.unwrap().members.len(), 3, "a changed token is tried, too");

@@ -25,18 +25,17 @@ use regent_controller::webhook::serving::Serving;
 use regent_testkit::assert_in_time;
 use serde_json::{Value, json};
 
-/// The longest that anything may take.
-pub(crate) const LIMIT: Duration = Duration::from_secs(30);
-/// Key of the tokens in tests.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
+/// The key from which API tokens are derived in tests.
 pub(crate) const KEY: &[u8] = b"test";
-/// Label of what outlives a test; `chaos/kube/test.sh` removes it from a cluster that is not its own.
-pub(crate) const TEST: &str = "regent.dev/test";
-/// Name of the cluster that is started where none is named.
-const OWN: &str = "ctltests";
+/// Marks objects that outlive a test. `chaos/kube/test.sh` deletes them from a cluster that it did not start.
+pub(crate) const TEST_LABEL: &str = "regent.dev/test";
+/// The Kubernetes cluster that is started if `REGENT_TEST_KUBECONFIG` is not set.
+const DEFAULT_CLUSTER: &str = "ctltests";
 
-static NEXT: AtomicU32 = AtomicU32::new(1);
+static NEXT_ID: AtomicU32 = AtomicU32::new(1);
 
-/// A namespace of the API server.
+/// One test's namespace and clients.
 pub(crate) struct World {
     pub(crate) clients: Clients,
     pub(crate) client: Client,
@@ -45,7 +44,7 @@ pub(crate) struct World {
     pub(crate) events: Events,
 }
 
-/// The kubeconfig of the API server. Starts one, once, unless one is named or this is CI, where it must be.
+/// The path in `REGENT_TEST_KUBECONFIG`, which CI must set. Without it, starts an API server once.
 fn kubeconfig() -> PathBuf {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
     let start = || {
@@ -54,24 +53,25 @@ fn kubeconfig() -> PathBuf {
         }
         assert!(std::env::var_os("CI").is_none(), "set REGENT_TEST_KUBECONFIG to what `chaos/kube/up.sh --level api` prints");
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../chaos/kube/up.sh");
-        let output = Command::new(&script).args(["--level", "api", "--name", OWN]).output().expect("run chaos/kube/up.sh");
-        let words = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(output.status.success(), "no API server: {words}");
-        eprintln!("the API server stays for the next run; end it with chaos/kube/down.sh --name {OWN}");
-        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-        let line = printed.lines().find_map(|line| line.strip_prefix("export KUBECONFIG=")).expect("up.sh names a kubeconfig");
+        let output =
+            Command::new(&script).args(["--level", "api", "--name", DEFAULT_CLUSTER]).output().expect("run chaos/kube/up.sh");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(output.status.success(), "no API server: {stderr}");
+        eprintln!("the API server stays for the next run; end it with chaos/kube/down.sh --name {DEFAULT_CLUSTER}");
+        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+        let line = stdout.lines().find_map(|line| line.strip_prefix("export KUBECONFIG=")).expect("up.sh names a kubeconfig");
         PathBuf::from(line.trim_matches(['\'', '"']))
     };
     PATH.get_or_init(start).clone()
 }
 
-/// How the API server is reached, as who may do everything.
+/// The client configuration of a cluster admin.
 pub(crate) async fn config() -> Config {
     let path = tokio::task::spawn_blocking(kubeconfig).await.unwrap();
     Config::from_custom_kubeconfig(Kubeconfig::read_from(path).unwrap(), &KubeConfigOptions::default()).await.unwrap()
 }
 
-/// A fresh namespace; `None` says that live tests are left out.
+/// A fresh namespace, or `None` if live tests are skipped.
 pub(crate) async fn world() -> Option<World> {
     if std::env::var("REGENT_LIVE").is_ok_and(|value| value == "0") {
         eprintln!("SKIPPED: REGENT_LIVE=0");
@@ -80,14 +80,14 @@ pub(crate) async fn world() -> Option<World> {
     let _already = rustls::crypto::ring::default_provider().install_default();
     let clients = Clients::new(config().await).unwrap();
     let client = clients.acting.clone();
-    let namespace = format!("ctl-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-    let made: Namespace = from(json!({ "metadata": { "name": namespace, "labels": { TEST: "api" } } }));
-    Api::<Namespace>::all(client.clone()).create(&PostParams::default(), &made).await.unwrap();
+    let namespace = format!("ctl-{}-{}", std::process::id(), NEXT_ID.fetch_add(1, Ordering::Relaxed));
+    let object: Namespace = from(json!({ "metadata": { "name": namespace, "labels": { TEST_LABEL: "api" } } }));
+    Api::<Namespace>::all(client.clone()).create(&PostParams::default(), &object).await.unwrap();
     let metrics = Arc::new(Metrics::new(Arc::new(Serving::default())).unwrap());
     let events = Events::start(client.clone(), Some("test".to_owned()));
     let world = World { clients, client, namespace, metrics, events };
-    // Where nobody else makes it: no pod is admitted without.
-    let _there =
+    // Pods are not admitted without this account, and a bare API server does not create it.
+    let _may_exist =
         world.api::<ServiceAccount>().create(&PostParams::default(), &from(json!({ "metadata": { "name": "default" } }))).await;
     Some(world)
 }
@@ -96,14 +96,14 @@ pub(crate) fn from<T: serde::de::DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()
 }
 
-/// Waits until `look` finds what it looks for.
-pub(crate) async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let end = Instant::now() + LIMIT;
+/// Polls until `probe` returns a value.
+pub(crate) async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(found) = look().await {
+        if let Some(found) = probe().await {
             return found;
         }
-        assert_in_time!(Instant::now() < end, "not within {LIMIT:?}: {what}");
+        assert_in_time!(Instant::now() < deadline, "not within {TIMEOUT:?}: {what}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -131,8 +131,6 @@ pub(crate) fn set(name: &str) -> Value {
     })
 }
 
-// === impl World ===
-
 impl World {
     pub(crate) fn api<K>(&self) -> Api<K>
     where
@@ -145,13 +143,13 @@ impl World {
         self.reconciler_for(9)
     }
 
-    /// One whose agents answer at this port; 9 is a port where nobody does.
-    pub(crate) fn reconciler_for(&self, agents: u16) -> Reconciler {
-        Reconciler::new(self.client.clone(), self.events.clone(), Arc::clone(&self.metrics), Tokens::new(KEY), agents)
+    /// A reconciler that calls agents on `port`. Nothing listens on port 9.
+    pub(crate) fn reconciler_for(&self, port: u16) -> Reconciler {
+        Reconciler::new(self.client.clone(), self.events.clone(), Arc::clone(&self.metrics), Tokens::new(KEY), port)
     }
 
-    /// One that may do everything in this namespace but delete.
-    pub(crate) async fn reconciler_that_deletes_nothing(&self) -> Reconciler {
+    /// A reconciler with all permissions in this namespace except delete.
+    pub(crate) async fn reconciler_without_delete(&self) -> Reconciler {
         let verbs = ["get", "list", "watch", "create", "update", "patch", "bind", "escalate"];
         let role =
             json!({ "metadata": { "name": "most" }, "rules": [{ "apiGroups": ["*"], "resources": ["*"], "verbs": verbs }] });
@@ -174,12 +172,12 @@ impl World {
         (self.namespace.clone(), name.to_owned())
     }
 
-    pub(crate) async fn make_set(&self, set: Value) -> StatefulSet {
+    pub(crate) async fn create_set(&self, set: Value) -> StatefulSet {
         self.api::<StatefulSet>().create(&PostParams::default(), &from(set)).await.unwrap()
     }
 
     /// A running pod of `set`.
-    pub(crate) async fn make_pod(&self, set: &StatefulSet, name: &str, address: &str) -> Pod {
+    pub(crate) async fn create_pod(&self, set: &StatefulSet, name: &str, address: &str) -> Pod {
         let owner = set.metadata.name.clone().unwrap();
         let pod: Pod = from(json!({
             "metadata": {
@@ -195,7 +193,7 @@ impl World {
         api.patch_status(name, &PatchParams::default(), &Patch::Merge(status)).await.unwrap()
     }
 
-    /// Writes the slice as the agent of `pod` does: again where the controller was quicker.
+    /// Writes the EndpointSlice as the agent of `pod` does, and retries after a conflict with the controller.
     pub(crate) async fn publish(&self, slice: &str, epoch: &str, pod: &Pod) -> EndpointSlice {
         let api = self.api::<EndpointSlice>();
         let name = pod.metadata.name.clone().unwrap();

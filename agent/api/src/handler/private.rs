@@ -12,27 +12,27 @@ use crate::auth::{Denied, Peer};
 use crate::body::{Reply, error_reply, read};
 use crate::diagnostics::{Diagnostics, Topic};
 use crate::query::{Query, flag};
-use crate::{ActError, act, audit};
+use crate::{ActError, actions, audit};
 
 impl Handler {
-    pub(super) async fn private<B>(&self, head: &Parts, path: &str, query: &Query, body: B, peer: Peer) -> Reply
+    pub(super) async fn handle_private<B>(&self, head: &Parts, path: &str, query: &Query, body: B, peer: Peer) -> Reply
     where
         B: Body<Data = Bytes>,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         let mut record = audit::begin(head, query, &peer);
-        let caller = self.guard.check(peer.clone(), &head.headers).await;
+        let caller = self.auth.authenticate(peer.clone(), &head.headers).await;
         if let Ok(caller) = &caller {
             audit::add_caller(&mut record, caller, query);
         }
         let reply = match caller.and_then(|caller| authorize(caller, &head.method, path, query, &peer)) {
-            Err((status, why)) => error_reply(status, &why),
+            Err((status, reason)) => error_reply(status, &reason),
             Ok(caller) if head.method == Method::GET => return result_reply(self.read_private(&caller, path, query).await),
             Ok(_) => match read(body).await {
                 Err(reply) => *reply,
                 Ok(body) if path == "/journal" => return result_reply(self.record_reported(&record, &body)),
                 Ok(body) if proxy::PATHS.contains(&path) => {
-                    let reply = result_reply(self.answer_proxy(head, path, &body, &peer).await);
+                    let reply = result_reply(self.handle_proxy(head, path, &body, &peer).await);
                     // The other requests are frequent, and change nothing.
                     if path != regent_proxyapi::CERTIFICATE || !reply.status().is_success() {
                         return reply;
@@ -64,7 +64,7 @@ impl Handler {
 
     async fn test_notifications(&self, record: &Request, path: &str, query: &Query) -> Result<Value, ActError> {
         if flag(query, "dry_run") {
-            return Err(act::no_dry_run(path));
+            return Err(actions::no_dry_run(path));
         }
         self.diagnostics()?.test_notifications(record.actor.as_deref().unwrap_or_default()).await
     }
@@ -97,7 +97,7 @@ fn authorize(caller: Identity, method: &Method, path: &str, query: &Query, peer:
         _ if method == Method::GET => Role::to_read(path),
         _ => Role::to_change(path, flag(query, "take_over")),
     };
-    caller.require(needed).map_err(|why| (StatusCode::FORBIDDEN, why))?;
+    caller.require(needed).map_err(|reason| (StatusCode::FORBIDDEN, reason))?;
     if needed == Role::Proxy && !peer.tls {
         return Err((StatusCode::FORBIDDEN, "a proxy's requests are accepted only over TLS: use https://".to_owned()));
     }
@@ -113,13 +113,13 @@ mod tests {
 
     fn allowed(method: &Method, path: &str, tls: bool) -> Vec<Role> {
         let peer = Peer { tls, ..Peer::default() };
-        let may =
+        let is_allowed =
             |role: &Role| authorize(Identity { name: String::new(), role: *role }, method, path, &Query::new(), &peer).is_ok();
-        [Role::View, Role::Operate, Role::Admin, Role::Proxy].into_iter().filter(may).collect()
+        [Role::View, Role::Operate, Role::Admin, Role::Proxy].into_iter().filter(is_allowed).collect()
     }
 
     #[test]
-    fn the_proxy_role_is_outside_the_order_of_the_others() {
+    fn proxy_role_is_outside_the_role_hierarchy() {
         for path in proxy::PATHS {
             assert_eq!(allowed(&Method::POST, path, true), [Role::Admin, Role::Proxy]);
             assert!(allowed(&Method::POST, path, false).is_empty());

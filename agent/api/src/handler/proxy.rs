@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hyper::http::request::Parts;
-use regent_connlimit::{Limiter, Limits, Yields};
+use regent_connlimit::{Eviction, Limiter, Limits};
 use regent_proxyapi::{CERTIFICATE, LOGIN, REPORT, STORED_PROGRAMS, USER_VARIABLES, WATCH, Watch};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ use crate::slot::MovableSlot;
 use crate::{ActError, Action, ProxyBackend};
 
 pub(super) const PATHS: [&str; 6] = [WATCH, REPORT, LOGIN, USER_VARIABLES, STORED_PROGRAMS, CERTIFICATE];
-/// Of all proxies together. They may share one address behind NAT.
+/// The total for all proxies, which may share one address behind NAT.
 const CONNECTIONS_MAX: usize = 4096;
 
 pub(crate) struct ProxyHandler {
@@ -27,7 +27,7 @@ pub(crate) struct ProxyHandler {
 
 impl ProxyHandler {
     pub(crate) fn new(backend: Arc<dyn ProxyBackend>, stopped: watch::Receiver<bool>) -> Self {
-        let connections = Limiter::new(Limits { all: CONNECTIONS_MAX, each: CONNECTIONS_MAX, yields: Yields::Oldest });
+        let connections = Limiter::new(Limits { all: CONNECTIONS_MAX, each: CONNECTIONS_MAX, yields: Eviction::Oldest });
         Self { backend, connections, stopped }
     }
 
@@ -47,7 +47,7 @@ impl ProxyHandler {
 }
 
 impl Handler {
-    pub(super) async fn answer_proxy(&self, head: &Parts, path: &str, body: &[u8], peer: &Peer) -> Result<Value, ActError> {
+    pub(super) async fn handle_proxy(&self, head: &Parts, path: &str, body: &[u8], peer: &Peer) -> Result<Value, ActError> {
         let proxies = self.proxies.as_ref().ok_or_else(not_joined)?;
         if head.extensions.get::<Arc<MovableSlot>>().is_some_and(|slot| !slot.move_to(&proxies.connections)) {
             return Err(ActError::Unavailable(format!("this agent is busy with {CONNECTIONS_MAX} requests of proxies")));

@@ -27,7 +27,7 @@ const TOKEN_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Handler {
     /// Ignores credentials, because a health check must not wait for the token files.
-    pub(super) fn check(&self, check: Check, query: &Query, with_body: bool) -> Reply {
+    pub(super) fn health_check(&self, check: Check, query: &Query, with_body: bool) -> Reply {
         let (member, cluster) = (self.backend.member(), self.backend.glance());
         let status = match check.passes(&member, &cluster, self.backend.alive(), query) {
             Ok(true) => StatusCode::OK,
@@ -43,8 +43,8 @@ impl Handler {
     }
 
     /// Wrong credentials count as none, so a stale token does not blind a monitoring system.
-    pub(super) async fn public(&self, path: &str, headers: &HeaderMap, peer: Peer) -> Reply {
-        let caller = timeout(TOKEN_TIMEOUT, self.guard.check(peer, headers)).await;
+    pub(super) async fn handle_public(&self, path: &str, headers: &HeaderMap, peer: Peer) -> Reply {
+        let caller = timeout(TOKEN_TIMEOUT, self.auth.authenticate(peer, headers)).await;
         if matches!(caller, Ok(Ok(caller)) if caller.role >= Role::View) {
             return self.read(path, Audience::Authenticated).await;
         }
@@ -65,7 +65,7 @@ impl Handler {
             "/cluster" => json(audience, path, &patroni::cluster_with_history(cluster)),
             "/history" => json(audience, path, &cluster.history),
             "/site" => json(audience, path, &backend.site()),
-            "/config" => json(audience, path, &config::shown(&backend.settings())),
+            "/config" => json(audience, path, &config::to_json(&backend.settings())),
             "/backups" => match backend.backups().await {
                 Some(status) => json(audience, path, &status),
                 None => error_reply(StatusCode::NOT_FOUND, NO_BACKUPS),

@@ -5,16 +5,15 @@ use regent_core::backup::{BackupStatus, Requests};
 
 use super::register::{advance, counters, gauges};
 
-/// How the backups are.
 #[derive(Clone, Debug)]
 pub struct BackupMetrics {
-    told: GaugeVec,
+    reported_at: GaugeVec,
     restorable: GaugeVec,
-    base: GaugeVec,
-    verified: GaugeVec,
+    base_at: GaugeVec,
+    verified_at: GaugeVec,
     gaps: GaugeVec,
     bytes: GaugeVec,
-    made: GaugeVec,
+    taken_ratio: GaugeVec,
     drill_at: GaugeVec,
     drill_failed: GaugeVec,
     drill_duration: GaugeVec,
@@ -28,26 +27,23 @@ pub struct BackupMetrics {
     requests: IntCounterVec,
 }
 
-// === impl BackupMetrics ===
-
 impl BackupMetrics {
-    /// Makes the figures and registers them.
-    ///
-    /// # Errors
-    /// When one of the names is registered already.
     pub fn register(registry: &Registry) -> Result<Self, Error> {
         let optional = |name: &str, help: &str| gauges(registry, name, help, &[]);
         Ok(Self {
-            told: optional("regent_backup_told_timestamp_seconds", "Time of the archiver's last status report.")?,
+            reported_at: optional("regent_backup_told_timestamp_seconds", "Time of the archiver's last status report.")?,
             restorable: optional("regent_backup_restorable_timestamp_seconds", "Latest restorable point in time; 0: none.")?,
-            base: optional("regent_backup_base_timestamp_seconds", "Time of the newest base backup; 0: never.")?,
-            verified: optional(
+            base_at: optional("regent_backup_base_timestamp_seconds", "Time of the newest base backup; 0: never.")?,
+            verified_at: optional(
                 "regent_backup_verified_timestamp_seconds",
                 "Time of the newest base backup that passed a start and write test after upload; 0: never.",
             )?,
             gaps: optional("regent_backup_gaps", "Gaps in the recovery window, within keep.days.")?,
             bytes: optional("regent_backup_stored_bytes", "Size of all backups in the repository.")?,
-            made: optional("regent_backup_made_ratio", "Share of the base backups scheduled within keep.days that were taken.")?,
+            taken_ratio: optional(
+                "regent_backup_made_ratio",
+                "Share of the base backups scheduled within keep.days that were taken.",
+            )?,
             drill_at: optional("regent_backup_drill_timestamp_seconds", "When the last restore drill ended; 0: never.")?,
             drill_failed: optional("regent_backup_drill_failed", "1 if the last restore drill, or a later restore, failed.")?,
             drill_duration: optional("regent_backup_drill_duration_seconds", "How long the restore of the last drill took.")?,
@@ -68,12 +64,12 @@ impl BackupMetrics {
         })
     }
 
-    /// Takes the gauges from what the archive process has told; nothing is shown of one that stores no log.
+    /// Updates the metrics from the archiver's status. The gauges are absent unless it uploads the WAL or binlog.
     pub fn observe(&self, status: Option<&BackupStatus>) {
-        // Replicas ask, too: they make the bases.
-        if let Some(asked) = status.map(|status| status.requests).filter(|asked| *asked != Requests::default()) {
-            for (kind, many) in [("put", asked.put), ("get", asked.get), ("list", asked.list), ("delete", asked.delete)] {
-                advance(&self.requests.with_label_values(&[kind]), Some(many));
+        // Replicas also send requests, because they take the base backups.
+        if let Some(sent) = status.map(|status| status.requests).filter(|sent| *sent != Requests::default()) {
+            for (kind, count) in [("put", sent.put), ("get", sent.get), ("list", sent.list), ("delete", sent.delete)] {
+                advance(&self.requests.with_label_values(&[kind]), Some(count));
             }
         }
         let status = status.filter(|status| status.archives);
@@ -86,14 +82,14 @@ impl BackupMetrics {
             let base = status.bases.iter().rfind(|base| base.is_usable() && (base.verified || !verified));
             seconds(base.map_or(0, |base| base.at_ms))
         };
-        set(&self.told, status.map(|status| seconds(status.at_ms)));
+        set(&self.reported_at, status.map(|status| seconds(status.at_ms)));
         set(&self.restorable, status.map(|status| seconds(status.restorable_ms.unwrap_or(0))));
-        set(&self.base, status.map(|status| newest(status, false)));
-        set(&self.verified, status.map(|status| newest(status, true)));
+        set(&self.base_at, status.map(|status| newest(status, false)));
+        set(&self.verified_at, status.map(|status| newest(status, true)));
         set(&self.gaps, status.map(|status| f64::from(status.gaps)));
         set(&self.bytes, status.map(|status| status.stored_bytes as f64));
-        let made = |status: &BackupStatus| if status.planned == 0 { 1.0 } else { status.made as f64 / status.planned as f64 };
-        set(&self.made, status.map(made));
+        let ratio = |status: &BackupStatus| if status.planned == 0 { 1.0 } else { status.made as f64 / status.planned as f64 };
+        set(&self.taken_ratio, status.map(ratio));
         let dump = status.and_then(|status| status.dumps.iter().rfind(|dump| dump.is_usable()));
         set(&self.problem, status.map(|status| f64::from(!status.trouble.is_empty())));
         set(&self.damaged, status.map(|status| status.damaged as f64));

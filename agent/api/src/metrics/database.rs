@@ -1,12 +1,12 @@
 //! The database server's own counters. Unknown values are absent, never zero.
 
 use prometheus::{Error, GaugeVec, IntCounter, Registry};
-use regent_core::counts::Counts;
+use regent_core::counts::ServerCounters;
 use regent_core::view::{MemberView, VolumeView};
 
 use super::register::{advance, counter, gauges};
 
-/// What the database server counts of itself, and its volume.
+/// Statistics of the database server and its data volume.
 #[derive(Clone, Debug)]
 pub struct DatabaseMetrics {
     connections: GaugeVec,
@@ -17,64 +17,58 @@ pub struct DatabaseMetrics {
     waiting: GaugeVec,
     cache_hits: IntCounter,
     cache_misses: IntCounter,
-    temporary: IntCounter,
-    id_age: GaugeVec,
+    temp_files: IntCounter,
+    xid_age: GaugeVec,
     size: GaugeVec,
     volume_size: GaugeVec,
     volume_free: GaugeVec,
 }
 
-// === impl DatabaseMetrics ===
-
 impl DatabaseMetrics {
-    /// Makes the figures and registers them.
-    ///
-    /// # Errors
-    /// When one of the names is registered already.
     pub fn register(registry: &Registry) -> Result<Self, Error> {
         let optional = |name: &str, help: &str| gauges(registry, name, help, &[]);
-        let counted = |name: &str, help: &str| counter(registry, name, help);
+        let total = |name: &str, help: &str| counter(registry, name, help);
         Ok(Self {
             connections: optional("regent_db_connections", "Client sessions on the server.")?,
             connections_max: optional("regent_db_connections_max", "Maximum number of sessions.")?,
-            transactions: counted("regent_db_transactions_total", "Transactions that have ended.")?,
+            transactions: total("regent_db_transactions_total", "Transactions that have ended.")?,
             oldest_transaction: optional("regent_db_oldest_transaction_seconds", "Age of the oldest open transaction.")?,
             longest_statement: optional("regent_db_longest_statement_seconds", "Duration of the longest running statement.")?,
             waiting: optional("regent_db_waiting_sessions", "Sessions that wait for a lock.")?,
-            cache_hits: counted("regent_db_cache_hits_total", "Pages that were found in the server's cache.")?,
-            cache_misses: counted("regent_db_cache_misses_total", "Pages that were not found in the server's cache.")?,
-            temporary: counted("regent_db_temporary_files_total", "Temporary files or tables that were written to disk.")?,
-            id_age: optional("regent_db_transaction_id_age", "PostgreSQL: transactions since the oldest row was frozen.")?,
+            cache_hits: total("regent_db_cache_hits_total", "Pages that were found in the server's cache.")?,
+            cache_misses: total("regent_db_cache_misses_total", "Pages that were not found in the server's cache.")?,
+            temp_files: total("regent_db_temporary_files_total", "Temporary files or tables that were written to disk.")?,
+            xid_age: optional("regent_db_transaction_id_age", "PostgreSQL: transactions since the oldest row was frozen.")?,
             size: gauges(registry, "regent_db_size_bytes", "Size of a database on disk.", &["database"])?,
             volume_size: optional("regent_volume_size_bytes", "Size of the volume with the data.")?,
             volume_free: optional("regent_volume_free_bytes", "Free space on the data volume.")?,
         })
     }
 
-    /// Takes what the server told; `None` where it does not answer.
-    pub fn take(&self, counts: Option<&Counts>) {
-        let whole = |value: Option<u64>| value.map(|value| value as f64);
-        set(&self.connections, whole(counts.and_then(|counts| counts.connections)));
-        set(&self.connections_max, whole(counts.and_then(|counts| counts.connections_max)));
+    /// `counts` is `None` if the server does not respond.
+    pub fn update(&self, counts: Option<&ServerCounters>) {
+        let float = |value: Option<u64>| value.map(|value| value as f64);
+        set(&self.connections, float(counts.and_then(|counts| counts.connections)));
+        set(&self.connections_max, float(counts.and_then(|counts| counts.connections_max)));
         set(&self.oldest_transaction, counts.and_then(|counts| counts.oldest_transaction_s));
         set(&self.longest_statement, counts.and_then(|counts| counts.longest_statement_s));
-        set(&self.waiting, whole(counts.and_then(|counts| counts.waiting)));
-        set(&self.id_age, whole(counts.and_then(|counts| counts.id_age)));
+        set(&self.waiting, float(counts.and_then(|counts| counts.waiting)));
+        set(&self.xid_age, float(counts.and_then(|counts| counts.id_age)));
         let Some(counts) = counts else { return };
         advance(&self.transactions, counts.transactions);
         advance(&self.cache_hits, counts.cache_hits);
         advance(&self.cache_misses, counts.cache_misses);
-        advance(&self.temporary, counts.temporary);
-        // They are not told each time.
+        advance(&self.temp_files, counts.temporary);
+        // Database sizes are not part of every sample.
         if !counts.databases.is_empty() {
             self.size.reset();
             counts.databases.iter().for_each(|(name, bytes)| self.size.with_label_values(&[name]).set(*bytes as f64));
         }
     }
 
-    /// Takes the volume from the view.
+    /// Updates the volume gauges.
     pub fn observe(&self, member: &MemberView) {
-        let volume = |part: fn(&VolumeView) -> u64| member.volume.as_ref().map(|volume| part(volume) as f64);
+        let volume = |field: fn(&VolumeView) -> u64| member.volume.as_ref().map(|volume| field(volume) as f64);
         set(&self.volume_size, volume(|volume| volume.size_bytes));
         set(&self.volume_free, volume(|volume| volume.free_bytes));
     }
@@ -92,14 +86,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_that_was_started_again_counts_anew_and_one_that_is_silent_tells_nothing() {
+    fn counters_reset_on_restart_and_gauges_vanish_when_unreachable() {
         let metrics = DatabaseMetrics::register(&Registry::new()).expect("registered");
-        let told = |transactions: u64| Counts { connections: Some(3), transactions: Some(transactions), ..Counts::default() };
+        let sample = |transactions: u64| ServerCounters {
+            connections: Some(3),
+            transactions: Some(transactions),
+            ..ServerCounters::default()
+        };
         for transactions in [10, 25, 4] {
-            metrics.take(Some(&told(transactions)));
+            metrics.update(Some(&sample(transactions)));
             assert_eq!(metrics.transactions.get(), transactions);
         }
-        metrics.take(None);
+        metrics.update(None);
         assert_eq!(metrics.transactions.get(), 4);
         let families = prometheus::core::Collector::collect(&metrics.connections);
         assert!(families.iter().all(|family| family.get_metric().is_empty()));

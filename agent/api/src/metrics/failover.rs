@@ -1,14 +1,13 @@
-//! Failovers and switchovers: how many, why, how long, what was lost.
+//! Count, reason, duration and data loss of failovers and switchovers.
 
 use std::time::{Duration, Instant};
 
 use prometheus::{Counter, Error, Gauge, HistogramVec, IntCounterVec, IntGauge, Registry};
 use regent_core::EngineKind;
-use regent_core::state::AppointReason;
+use regent_core::state::PromotionReason;
 
 use super::register::{PHASES, add, counters, gauge, histograms, int_gauge};
 
-/// Failovers and switchovers.
 #[derive(Clone, Debug)]
 pub struct FailoverMetrics {
     failovers: IntCounterVec,
@@ -21,7 +20,7 @@ pub struct FailoverMetrics {
     last_lost_transactions: IntGauge,
 }
 
-/// A phase of a failover; each begins at the end of the one that ended before it.
+/// A phase of a failover. Each starts when the previous one ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// From the last moment known to be writable to the decision.
@@ -30,11 +29,11 @@ pub enum Phase {
     Fence,
     /// Until enough members have stopped receiving and answered.
     Freeze,
-    /// Until somebody is chosen.
+    /// Until the new primary is selected.
     Choose,
-    /// Until the appointment is committed, and the new primary writable.
+    /// Until the promotion is committed and the new primary is writable.
     Promote,
-    /// Until the Service points to it.
+    /// Until the Kubernetes Service points to the new primary.
     Publish,
 }
 
@@ -45,24 +44,18 @@ pub struct LastFailover {
     pub timestamp_seconds: f64,
     /// From the last moment known to be writable until writable again.
     pub duration: Duration,
-    /// What was lost, as far as it is known: bytes (PostgreSQL) or transactions.
+    /// The known data loss, in bytes (PostgreSQL) or transactions.
     pub lost: u64,
 }
 
-/// Measures a phase; counts it when it is told that the phase has ended.
+/// Times a phase, and records it when `end` is called.
 #[derive(Debug)]
 pub struct PhaseTimer {
-    began: Instant,
+    started: Instant,
     phase: Phase,
 }
 
-// === impl FailoverMetrics ===
-
 impl FailoverMetrics {
-    /// Makes the figures and registers them.
-    ///
-    /// # Errors
-    /// When one of the names is registered already.
     pub fn register(registry: &Registry) -> Result<Self, Error> {
         let metrics = Self {
             failovers: counters(registry, "regent_failovers_total", "Unplanned promotions.", &["reason", "result"])?,
@@ -98,59 +91,55 @@ impl FailoverMetrics {
         Ok(metrics)
     }
 
-    /// An appointment ended. Switchovers are counted apart; a first primary counts as neither.
-    pub fn ended(&self, reason: AppointReason, served: bool) {
+    /// Counts a finished promotion as a failover or a switchover. The bootstrap is neither.
+    pub fn ended(&self, reason: PromotionReason, served: bool) {
         let result = if served { "ok" } else { "failed" };
-        match reason_word(reason) {
+        match reason_label(reason) {
             None => {}
             Some("switchover") => self.switchovers.with_label_values(&[result]).inc(),
-            Some(word) => self.failovers.with_label_values(&[word, result]).inc(),
+            Some(label) => self.failovers.with_label_values(&[label, result]).inc(),
         }
     }
 
-    /// Writes resumed on this member after so long.
-    pub fn outage(&self, lasted: Duration) {
-        self.outage.inc_by(lasted.as_secs_f64());
+    /// Records a write outage that ended on this member.
+    pub fn outage(&self, duration: Duration) {
+        self.outage.inc_by(duration.as_secs_f64());
     }
 
-    /// A phase took this long.
-    pub fn phase(&self, phase: Phase, took: Duration) {
-        self.phase.with_label_values(&[phase.as_str()]).observe(took.as_secs_f64());
+    pub fn phase(&self, phase: Phase, elapsed: Duration) {
+        self.phase.with_label_values(&[phase.as_str()]).observe(elapsed.as_secs_f64());
     }
 
-    /// The last failover.
-    pub fn last(&self, engine: EngineKind, last: LastFailover) {
+    pub fn set_last(&self, engine: EngineKind, last: LastFailover) {
         self.last_timestamp.set(last.timestamp_seconds);
         self.last_duration.set(last.duration.as_secs_f64());
-        self.lost(engine, last.lost);
+        self.set_lost(engine, last.lost);
     }
 
-    /// What the last failover lost, known better.
-    pub fn lost(&self, engine: EngineKind, lost: u64) {
+    /// Corrects the data loss of the last failover.
+    pub fn set_lost(&self, engine: EngineKind, lost: u64) {
         let lost = i64::try_from(lost).unwrap_or(i64::MAX);
-        let bytes = engine == EngineKind::Postgres;
-        self.last_lost_bytes.set(if bytes { lost } else { 0 });
-        self.last_lost_transactions.set(if bytes { 0 } else { lost });
+        let is_bytes = engine == EngineKind::Postgres;
+        self.last_lost_bytes.set(if is_bytes { lost } else { 0 });
+        self.last_lost_transactions.set(if is_bytes { 0 } else { lost });
     }
 }
 
-fn reason_word(reason: AppointReason) -> Option<&'static str> {
+fn reason_label(reason: PromotionReason) -> Option<&'static str> {
     Some(match reason {
-        AppointReason::Bootstrap => return None,
-        AppointReason::Crash => "crash",
-        AppointReason::Unhealthy => "unhealthy",
-        AppointReason::Silent => "silent",
-        AppointReason::NotServing => "not_serving",
-        AppointReason::Switchover => "switchover",
-        AppointReason::Forced => "forced",
-        AppointReason::Restart => "restart",
+        PromotionReason::Bootstrap => return None,
+        PromotionReason::Crash => "crash",
+        PromotionReason::Unhealthy => "unhealthy",
+        PromotionReason::Silent => "silent",
+        PromotionReason::NotServing => "not_serving",
+        PromotionReason::Switchover => "switchover",
+        PromotionReason::Forced => "forced",
+        PromotionReason::Restart => "restart",
     })
 }
 
-// === impl Phase ===
-
 impl Phase {
-    /// In their order.
+    /// In chronological order.
     pub const ALL: [Self; 6] = [Self::Detect, Self::Fence, Self::Freeze, Self::Choose, Self::Promote, Self::Publish];
 
     /// Its label, and its name in the history.
@@ -167,19 +156,16 @@ impl Phase {
     }
 }
 
-// === impl PhaseTimer ===
-
 impl PhaseTimer {
-    /// The phase begins now.
     #[must_use]
     pub fn begin(phase: Phase) -> Self {
-        Self { began: Instant::now(), phase }
+        Self { started: Instant::now(), phase }
     }
 
-    /// The phase ended; returns how long it took.
+    /// Records the phase and returns its duration.
     pub fn end(self, metrics: &FailoverMetrics) -> Duration {
-        let took = self.began.elapsed();
-        metrics.phase(self.phase, took);
-        took
+        let elapsed = self.started.elapsed();
+        metrics.phase(self.phase, elapsed);
+        elapsed
     }
 }

@@ -1,4 +1,4 @@
-//! Renewals, fences and health probes.
+//! Metrics of lease renewals, fencing and health probes.
 
 use std::time::Duration;
 
@@ -6,7 +6,6 @@ use prometheus::{Error, Histogram, HistogramVec, IntCounterVec, Registry};
 
 use super::register::{FAST, counters, histogram, histograms};
 
-/// Renewals and fences.
 #[derive(Clone, Debug)]
 pub struct LeaseMetrics {
     renew: Histogram,
@@ -14,20 +13,13 @@ pub struct LeaseMetrics {
     fences: IntCounterVec,
 }
 
-/// Health probes.
 #[derive(Clone, Debug)]
 pub struct ProbeMetrics {
     duration: HistogramVec,
     failures: IntCounterVec,
 }
 
-// === impl LeaseMetrics ===
-
 impl LeaseMetrics {
-    /// Makes the figures and registers them.
-    ///
-    /// # Errors
-    /// When one of the names is registered already.
     pub fn register(registry: &Registry) -> Result<Self, Error> {
         let metrics = Self {
             renew: histogram(registry, "regent_renew_duration_seconds", "Time from a renewal to its grant.", FAST)?,
@@ -44,29 +36,23 @@ impl LeaseMetrics {
         Ok(metrics)
     }
 
-    /// A grant came this long after its request was sent.
-    pub fn renewed(&self, took: Duration) {
-        self.renew.observe(took.as_secs_f64());
+    /// Records the time from a renewal request to its grant.
+    pub fn renewed(&self, elapsed: Duration) {
+        self.renew.observe(elapsed.as_secs_f64());
     }
 
-    /// No grant came: `denied`, `timeout` or `no_leader`.
+    /// `reason` is `denied`, `timeout` or `no_leader`.
     pub fn renew_failed(&self, reason: &str) {
         self.denied.with_label_values(&[reason]).inc();
     }
 
-    /// The server was fenced: method `soft`, `stop` or `kill`.
+    /// `method` is `soft`, `stop` or `kill`.
     pub fn fenced(&self, method: &str, ok: bool) {
         self.fences.with_label_values(&[method, if ok { "ok" } else { "failed" }]).inc();
     }
 }
 
-// === impl ProbeMetrics ===
-
 impl ProbeMetrics {
-    /// Makes the figures and registers them.
-    ///
-    /// # Errors
-    /// When one of the names is registered already.
     pub fn register(registry: &Registry) -> Result<Self, Error> {
         let metrics = Self {
             duration: histograms(registry, "regent_probe_duration_seconds", "Time of a successful probe.", "probe", FAST)?,
@@ -79,12 +65,11 @@ impl ProbeMetrics {
         Ok(metrics)
     }
 
-    /// A probe succeeded.
-    pub fn succeeded(&self, probe: &str, took: Duration) {
-        self.duration.with_label_values(&[probe]).observe(took.as_secs_f64());
+    pub fn succeeded(&self, probe: &str, elapsed: Duration) {
+        self.duration.with_label_values(&[probe]).observe(elapsed.as_secs_f64());
     }
 
-    /// A probe failed; `reason` is one of few words (`timeout`, `refused`, `error`), never a message.
+    /// `reason` is a fixed label (`timeout`, `refused`, `error`), never a message.
     pub fn failed(&self, probe: &str, reason: &str) {
         self.failures.with_label_values(&[probe, reason]).inc();
     }

@@ -10,7 +10,7 @@ use regent_core::view::{ClusterView, MemberView};
 use super::register::{gauges, int_gauge, int_gauges};
 use crate::health::is_primary;
 
-const BUILD: [&str; 2] = ["version", "commit"];
+const BUILD_LABELS: [&str; 2] = ["version", "commit"];
 const ROLES: [Role; 6] = [Role::Detached, Role::Frozen, Role::Replica, Role::Promoting, Role::Primary, Role::Witness];
 const MODES: [(SyncMode, &str); 4] =
     [(SyncMode::Sync, "sync"), (SyncMode::Degraded, "degraded"), (SyncMode::Async, "async"), (SyncMode::Outside, "outside")];
@@ -47,19 +47,19 @@ pub struct MemberMetrics {
     slots: GaugeVec,
 }
 
-// === impl MemberMetrics ===
-
 impl MemberMetrics {
-    /// Makes the figures and registers them; `regent_build_info` too.
-    ///
-    /// # Errors
-    /// When one of the names is registered already.
+    /// Also registers `regent_build_info`.
     pub fn register(registry: &Registry) -> Result<Self, Error> {
-        let build = int_gauges(registry, "regent_build_info", "Build of the agent; always 1.", &BUILD)?;
+        let build = int_gauges(registry, "regent_build_info", "Build of the agent; always 1.", &BUILD_LABELS)?;
         build.with_label_values(&[regent_sys::build::VERSION, regent_sys::build::commit()]).set(1);
         let optional = |name: &str, help: &str| gauges(registry, name, help, &[]);
         Ok(Self {
-            supervisor_build: int_gauges(registry, "regent_supervisor_build_info", "Build of the supervisor; always 1.", &BUILD)?,
+            supervisor_build: int_gauges(
+                registry,
+                "regent_supervisor_build_info",
+                "Build of the supervisor; always 1.",
+                &BUILD_LABELS,
+            )?,
             writable: int_gauge(registry, "regent_writable", "Whether the database itself says that it is writable.")?,
             up: int_gauge(registry, "regent_db_up", "Whether the database server answers.")?,
             role: int_gauges(registry, "regent_role", "Role of the database server: 1 for the current role.", &["role"])?,
@@ -115,17 +115,16 @@ impl MemberMetrics {
         })
     }
 
-    /// A condition that lasts (full disk, wrong password) has begun or is over.
-    pub fn set_error(&self, what: &str, lasts: bool) {
-        if lasts {
-            self.errors.with_label_values(&[what]).set(1);
+    /// Sets or clears a persistent error, such as a full disk or a wrong password.
+    pub fn set_error(&self, kind: &str, is_active: bool) {
+        if is_active {
+            self.errors.with_label_values(&[kind]).set(1);
         } else {
-            // Absent already: nothing to do.
-            let _ = self.errors.remove_label_values(&[what]);
+            // Fails only if the series is already absent.
+            let _ = self.errors.remove_label_values(&[kind]);
         }
     }
 
-    /// Takes the gauges from the views.
     pub fn observe(&self, member: &MemberView, cluster: &ClusterView) {
         let seconds = |ms: Option<u64>| ms.map(|ms| ms as f64 / 1000.0);
         self.writable.set(i64::from(member.says_writable));
@@ -134,23 +133,23 @@ impl MemberMetrics {
             self.role.with_label_values(&[role.as_str()]).set(i64::from(role == member.role));
         }
         self.primary.set(i64::from(is_primary(member, cluster)));
-        self.epoch.set(whole(cluster.epoch.0));
-        optional(&self.lease_remaining, seconds(member.lease_ms));
-        optional(&self.position, member.position_amount.map(|amount| amount as f64));
+        self.epoch.set(to_i64(cluster.epoch.0));
+        set_optional(&self.lease_remaining, seconds(member.lease_ms));
+        set_optional(&self.position, member.position_amount.map(|amount| amount as f64));
         let lag = member.lag.map(|lag| lag as f64);
-        let bytes = cluster.engine == Some(EngineKind::Postgres);
-        optional(&self.lag_bytes, lag.filter(|_| bytes));
-        optional(&self.lag_transactions, lag.filter(|_| !bytes));
-        optional(&self.lag_seconds, seconds(member.lag_ms));
-        optional(&self.commit_delay, member.commit_delay_us.map(|us| us as f64 / 1e6));
-        optional(&self.estimated_failover, seconds(member.estimated_failover_ms));
+        let is_bytes = cluster.engine == Some(EngineKind::Postgres);
+        set_optional(&self.lag_bytes, lag.filter(|_| is_bytes));
+        set_optional(&self.lag_transactions, lag.filter(|_| !is_bytes));
+        set_optional(&self.lag_seconds, seconds(member.lag_ms));
+        set_optional(&self.commit_delay, member.commit_delay_us.map(|us| us as f64 / 1e6));
+        set_optional(&self.estimated_failover, seconds(member.estimated_failover_ms));
         self.candidate.set(i64::from(member.role != Role::Witness && member.why_not.is_empty()));
         self.paused.set(i64::from(cluster.paused));
         self.stopped.set(i64::from(cluster.stopped));
         let vacated = matches!(cluster.phase, Some(regent_core::state::Phase::Vacated { .. }));
         self.has_primary.set(i64::from(cluster.primary.is_some() && !vacated));
-        optional(&self.rejoin_progress, member.reclone_progress);
-        optional(&self.report_age, seconds(member.age_ms));
+        set_optional(&self.rejoin_progress, member.reclone_progress);
+        set_optional(&self.report_age, seconds(member.age_ms));
         self.supervisor_build.reset();
         if let Some(build) = member.builds.as_ref().and_then(|builds| builds.supervisor.as_ref()) {
             self.supervisor_build.with_label_values(&[&build.version, &build.commit]).set(1);
@@ -168,7 +167,7 @@ impl MemberMetrics {
         // A scrape is answered from memory, and other followers do not get the primary's reports.
         let is_informed = cluster.primary == Some(member.id) || cluster.leader.is_none_or(|leader| leader == member.id);
         let serving = is_informed.then(|| Serving::of(cluster));
-        optional(&self.serving, serving.as_ref().map(|serving| f64::from(serving.ok)));
+        set_optional(&self.serving, serving.as_ref().map(|serving| f64::from(serving.ok)));
         self.not_serving.reset();
         if let Some(serving) = serving.filter(|serving| !serving.ok) {
             self.not_serving.with_label_values(&[&serving.reason]).set(1);
@@ -176,8 +175,8 @@ impl MemberMetrics {
     }
 
     fn observe_sync(&self, cluster: &ClusterView) {
-        self.sync_members.set(whole(cluster.sync.members.len() as u64));
-        optional(&self.sync_attached, cluster.sync.attached.map(|attached| attached as f64));
+        self.sync_members.set(to_i64(cluster.sync.members.len() as u64));
+        set_optional(&self.sync_attached, cluster.sync.attached.map(|attached| attached as f64));
         self.sync_required.set(i64::from(cluster.sync.required_acks));
         for (mode, name) in MODES {
             self.sync_mode.with_label_values(&[name]).set(i64::from(mode == cluster.sync.mode));
@@ -185,13 +184,13 @@ impl MemberMetrics {
     }
 }
 
-fn optional(gauge: &GaugeVec, value: Option<f64>) {
+fn set_optional(gauge: &GaugeVec, value: Option<f64>) {
     match value {
         Some(value) => gauge.with_label_values::<&str>(&[]).set(value),
         None => gauge.reset(),
     }
 }
 
-fn whole(value: u64) -> i64 {
+fn to_i64(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }

@@ -1,4 +1,4 @@
-//! Consensus, as this agent sees it.
+//! Raft metrics of this agent.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,7 +8,6 @@ use prometheus::{Error, Histogram, IntCounter, IntGauge, Registry};
 
 use super::register::{FAST, counter, histogram, int_gauge};
 
-/// Consensus.
 #[derive(Clone, Debug)]
 pub struct RaftMetrics {
     is_leader: IntGauge,
@@ -21,14 +20,11 @@ pub struct RaftMetrics {
     last_leader: Arc<AtomicU64>,
 }
 
-/// What consensus reports of itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RaftState {
-    /// Whether this agent is the leader.
     pub is_leader: bool,
-    /// The leader that it knows; member ids are never 0.
+    /// The known leader's member ID, which is never 0.
     pub leader: Option<u64>,
-    /// Raft's term.
     pub term: u64,
     /// Index of the newest committed entry.
     pub commit_index: u64,
@@ -36,13 +32,7 @@ pub struct RaftState {
     pub applied_index: u64,
 }
 
-// === impl RaftMetrics ===
-
 impl RaftMetrics {
-    /// Makes the figures and registers them.
-    ///
-    /// # Errors
-    /// When one of the names is registered already.
     pub fn register(registry: &Registry) -> Result<Self, Error> {
         Ok(Self {
             is_leader: int_gauge(registry, "regent_raft_is_leader", "Whether this agent is the Raft leader.")?,
@@ -56,14 +46,14 @@ impl RaftMetrics {
         })
     }
 
-    /// Takes the state; a leader other than the last known one counts as a change.
+    /// Counts a leader change if the leader differs from the last known one.
     pub fn observe(&self, state: &RaftState) {
-        let whole = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
+        let to_i64 = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         self.is_leader.set(i64::from(state.is_leader));
         self.has_leader.set(i64::from(state.leader.is_some()));
-        self.term.set(whole(state.term));
-        self.commit_index.set(whole(state.commit_index));
-        self.applied_index.set(whole(state.applied_index));
+        self.term.set(to_i64(state.term));
+        self.commit_index.set(to_i64(state.commit_index));
+        self.applied_index.set(to_i64(state.applied_index));
         if let Some(leader) = state.leader {
             let before = self.last_leader.swap(leader, Ordering::Relaxed);
             if before != 0 && before != leader {
@@ -72,8 +62,8 @@ impl RaftMetrics {
         }
     }
 
-    /// A sync of the log took this long.
-    pub fn fsync(&self, took: Duration) {
-        self.fsync.observe(took.as_secs_f64());
+    /// Records the duration of an fsync of the Raft log.
+    pub fn fsync(&self, elapsed: Duration) {
+        self.fsync.observe(elapsed.as_secs_f64());
     }
 }

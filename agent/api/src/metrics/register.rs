@@ -6,12 +6,12 @@ use prometheus::{
     Registry,
 };
 
-/// Buckets for what should take milliseconds: 0.5 ms to 5 s.
+/// Histogram buckets for fast operations: 0.5 ms to 5 s.
 pub(crate) const FAST: &[f64] = &[0.0005, 0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0];
 /// Buckets for phases of a failover: 5 ms to 60 s.
 pub(crate) const PHASES: &[f64] = &[0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0];
 /// Buckets for copies of a data directory: 0.1 s to 6 h.
-pub(crate) const COPIES: &[f64] = &[0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 10_800.0, 21_600.0];
+pub(crate) const CLONE_BUCKETS: &[f64] = &[0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 10_800.0, 21_600.0];
 
 pub(super) fn add<C: Collector + Clone + 'static>(registry: &Registry, collector: C) -> Result<C, Error> {
     registry.register(Box::new(collector.clone()))?;
@@ -57,11 +57,11 @@ pub(crate) fn histograms(
     add(registry, HistogramVec::new(HistogramOpts::new(name, help).buckets(buckets.to_vec()), &[label])?)
 }
 
-/// Takes what somebody else counts; who was started again counts from nothing.
-pub(crate) fn advance(counter: &IntCounter, counted: Option<u64>) {
-    let Some(counted) = counted else { return };
-    if counted < counter.get() {
+/// Mirrors an external counter, which restarts from zero with its process.
+pub(crate) fn advance(counter: &IntCounter, total: Option<u64>) {
+    let Some(total) = total else { return };
+    if total < counter.get() {
         counter.reset();
     }
-    counter.inc_by(counted - counter.get());
+    counter.inc_by(total - counter.get());
 }

@@ -4,26 +4,19 @@ use std::time::Duration;
 
 use prometheus::{Error, Histogram, IntCounterVec, Registry};
 
-use super::register::{COPIES, counters, histogram};
+use super::register::{CLONE_BUCKETS, counters, histogram};
 
-/// Former primaries and fallen-behind replicas that come back.
 #[derive(Clone, Debug)]
 pub struct RejoinMetrics {
     rejoins: IntCounterVec,
     duration: Histogram,
 }
 
-// === impl RejoinMetrics ===
-
 impl RejoinMetrics {
-    /// Makes the figures and registers them.
-    ///
-    /// # Errors
-    /// When one of the names is registered already.
     pub fn register(registry: &Registry) -> Result<Self, Error> {
         let metrics = Self {
             rejoins: counters(registry, "regent_rejoin_total", "Attempts to rejoin the current primary.", &["method", "result"])?,
-            duration: histogram(registry, "regent_rejoin_duration_seconds", "Duration of a successful rejoin.", COPIES)?,
+            duration: histogram(registry, "regent_rejoin_duration_seconds", "Duration of a successful rejoin.", CLONE_BUCKETS)?,
         };
         for method in ["follow", "rewind", "reclone"] {
             metrics.rejoins.with_label_values(&[method, "ok"]);
@@ -32,11 +25,11 @@ impl RejoinMetrics {
         Ok(metrics)
     }
 
-    /// A return ended: method `follow`, `rewind` or `reclone`.
-    pub fn ended(&self, method: &str, ok: bool, took: Duration) {
+    /// Records a finished rejoin. `method` is `follow`, `rewind` or `reclone`.
+    pub fn ended(&self, method: &str, ok: bool, elapsed: Duration) {
         self.rejoins.with_label_values(&[method, if ok { "ok" } else { "failed" }]).inc();
         if ok {
-            self.duration.observe(took.as_secs_f64());
+            self.duration.observe(elapsed.as_secs_f64());
         }
     }
 }

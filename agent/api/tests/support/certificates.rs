@@ -1,4 +1,4 @@
-//! An authority, identities that it signs, and the port's certificates made of them.
+//! A test CA, the certificates that it signs, and the API's TLS configuration.
 #![allow(dead_code, reason = "not every test binary needs all of it")]
 
 use std::sync::{Arc, Mutex};
@@ -25,14 +25,12 @@ pub(crate) struct Identity {
     key: Vec<u8>,
 }
 
-/// Certificates that a test may exchange. Whoever holds the one named last may not change anything.
+/// A replaceable TLS configuration. The `unprivileged` client certificate may not change the cluster.
 #[derive(Debug)]
-pub(crate) struct Port {
+pub(crate) struct ApiCerts {
     config: Mutex<Arc<ServerConfig>>,
-    powerless: Option<CertificateDer<'static>>,
+    unprivileged: Option<CertificateDer<'static>>,
 }
-
-// === impl Authority ===
 
 impl Authority {
     pub(crate) fn new() -> Self {
@@ -45,12 +43,12 @@ impl Authority {
         Self { issuer: Issuer::new(params, key), pem: certificate.pem(), roots: Arc::new(roots) }
     }
 
-    /// For `name`, valid until the first day of a year.
-    pub(crate) fn identity(&self, name: &str, until: i32) -> Identity {
+    /// Issues a certificate for `name` that expires on 1 January of `expiry_year`.
+    pub(crate) fn identity(&self, name: &str, expiry_year: i32) -> Identity {
         let key = KeyPair::generate().expect("key");
         let mut params = CertificateParams::new(vec![name.to_owned()]).expect("params");
         params.not_before = rcgen::date_time_ymd(2020, 1, 1);
-        params.not_after = rcgen::date_time_ymd(until, 1, 1);
+        params.not_after = rcgen::date_time_ymd(expiry_year, 1, 1);
         let certificate = params.signed_by(&key, &self.issuer).expect("signed");
         Identity {
             certificate: certificate.der().clone(),
@@ -60,7 +58,7 @@ impl Authority {
         }
     }
 
-    /// For a port that shows `identity` and verifies what clients show.
+    /// A server configuration that presents `identity` and verifies client certificates.
     pub(crate) fn server(&self, identity: &Identity) -> Arc<ServerConfig> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), Arc::clone(&provider))
@@ -77,19 +75,15 @@ impl Authority {
     }
 }
 
-// === impl Identity ===
-
 impl Identity {
     pub(crate) fn key(&self) -> PrivateKeyDer<'static> {
         PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(self.key.clone()))
     }
 }
 
-// === impl Port ===
-
-impl Port {
-    pub(crate) fn new(config: Arc<ServerConfig>, powerless: Option<&Identity>) -> Arc<Self> {
-        Arc::new(Self { config: Mutex::new(config), powerless: powerless.map(|identity| identity.certificate.clone()) })
+impl ApiCerts {
+    pub(crate) fn new(config: Arc<ServerConfig>, unprivileged: Option<&Identity>) -> Arc<Self> {
+        Arc::new(Self { config: Mutex::new(config), unprivileged: unprivileged.map(|identity| identity.certificate.clone()) })
     }
 
     pub(crate) fn renew(&self, config: Arc<ServerConfig>) {
@@ -97,12 +91,12 @@ impl Port {
     }
 }
 
-impl Certificates for Port {
+impl Certificates for ApiCerts {
     fn config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.config.lock().expect("lock"))
     }
 
     fn may_change(&self, verified: &[CertificateDer<'_>]) -> bool {
-        verified.first().is_some_and(|leaf| Some(leaf.as_ref()) != self.powerless.as_ref().map(AsRef::as_ref))
+        verified.first().is_some_and(|leaf| Some(leaf.as_ref()) != self.unprivileged.as_ref().map(AsRef::as_ref))
     }
 }

@@ -1,4 +1,4 @@
-//! The one thing that is faked: an agent behind the API, set up by the test.
+//! A fake agent behind the API. It is the only mock in these tests.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -6,46 +6,41 @@ use async_trait::async_trait;
 use regent_api::{ActError, Action, Backend, ServerFacts};
 use regent_core::backup::{BackupStatus, RestoreStatus};
 use regent_core::message::{Role, ServerStatus};
-use regent_core::state::{AppointReason, HistoryEntry, Outcome, Phase};
+use regent_core::state::{HistoryEntry, Outcome, Phase, PromotionReason};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{Epoch, MemberId, Settings};
 use serde_json::{Value, json};
 
-/// What the agent would know.
 #[derive(Clone, Debug)]
-pub(crate) struct World {
-    /// Whose agent it is.
+pub(crate) struct FakeState {
     pub(crate) me: MemberId,
-    /// What it tells.
     pub(crate) cluster: ClusterView,
-    /// What the process beside the primary tells; `None`: there is none.
+    /// The status of the primary's archiver; `None` if there is no archiver.
     pub(crate) backups: Option<BackupStatus>,
-    /// Agreed settings.
     pub(crate) settings: Settings,
-    /// Whether its loops run.
+    /// Whether the agent's loops make progress.
     pub(crate) alive: bool,
-    /// What was asked for.
+    /// The actions received so far.
     pub(crate) actions: Vec<Action>,
-    /// The answer to the next actions, instead of doing them.
-    pub(crate) refuse: Option<ActError>,
-    /// The next switchover ends with the old primary appointed again.
+    /// If set, actions fail with this error.
+    pub(crate) error: Option<ActError>,
+    /// The next switchover promotes the old primary again.
     pub(crate) roll_back: bool,
-    /// The next switchover ends here, whoever was named.
-    pub(crate) elsewhere: Option<MemberId>,
-    /// The next switchover ends before anybody is appointed.
-    pub(crate) give_up: bool,
-    /// The last log filter.
-    pub(crate) log: String,
+    /// The next switchover promotes this member, regardless of the request.
+    pub(crate) forced_target: Option<MemberId>,
+    /// The next switchover is aborted before any promotion.
+    pub(crate) abort: bool,
+    pub(crate) log_filter: String,
 }
 
 /// An agent whose state the test sets. Clones share it, as agents share a cluster; `me` differs.
 #[derive(Clone, Debug)]
-pub(crate) struct Fake {
+pub(crate) struct FakeAgent {
     me: MemberId,
-    world: Arc<Mutex<World>>,
+    state: Arc<Mutex<FakeState>>,
 }
 
-/// A member as JSON, so that new optional fields need no change here.
+/// Built from JSON, so that new optional fields need no change here.
 pub(crate) fn member(id: u64, role: Role, epoch: u64) -> MemberView {
     let primary = role == Role::Primary;
     let view = json!({
@@ -74,45 +69,45 @@ pub(crate) fn cluster() -> ClusterView {
     serde_json::from_value(view).expect("a cluster view")
 }
 
-impl Fake {
+impl FakeAgent {
     pub(crate) fn new() -> Self {
-        let world = World {
+        let state = FakeState {
             me: MemberId(1),
             cluster: cluster(),
             backups: None,
             settings: Settings::default(),
             alive: true,
             actions: Vec::new(),
-            refuse: None,
+            error: None,
             roll_back: false,
-            elsewhere: None,
-            give_up: false,
-            log: String::new(),
+            forced_target: None,
+            abort: false,
+            log_filter: String::new(),
         };
-        Self { me: world.me, world: Arc::new(Mutex::new(world)) }
+        Self { me: state.me, state: Arc::new(Mutex::new(state)) }
     }
 
     /// Another member's agent in the same cluster.
     pub(crate) fn other(&self, me: u64) -> Self {
-        Self { me: MemberId(me), world: Arc::clone(&self.world) }
+        Self { me: MemberId(me), state: Arc::clone(&self.state) }
     }
 
-    /// Looks at or changes the world.
-    pub(crate) fn with<T>(&self, change: impl FnOnce(&mut World) -> T) -> T {
-        change(&mut self.world.lock().unwrap_or_else(PoisonError::into_inner))
+    /// Reads or changes the shared state.
+    pub(crate) fn with<T>(&self, change: impl FnOnce(&mut FakeState) -> T) -> T {
+        change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Changes this member.
     #[allow(dead_code, reason = "not every test binary changes members")]
     pub(crate) fn with_me(&self, change: impl FnOnce(&mut MemberView)) {
         let me = self.me;
-        self.with(|world| change(world.cluster.members.iter_mut().find(|member| member.id == me).expect("a member")));
+        self.with(|state| change(state.cluster.members.iter_mut().find(|member| member.id == me).expect("a member")));
     }
 
-    /// `to` is primary of the next epoch.
-    pub(crate) fn appoint(&self, to: MemberId, reason: AppointReason) {
-        self.with(|world| {
-            let cluster = &mut world.cluster;
+    /// Makes `to` the primary of the next epoch.
+    pub(crate) fn promote(&self, to: MemberId, reason: PromotionReason) {
+        self.with(|state| {
+            let cluster = &mut state.cluster;
             let (former, epoch) = (cluster.primary, cluster.epoch.next());
             cluster.epoch = epoch;
             cluster.primary = Some(to);
@@ -138,42 +133,43 @@ impl Fake {
         });
     }
 
-    fn give_up(&self) {
-        self.appoint(MemberId(1), AppointReason::Switchover);
-        self.with(|world| {
-            let cluster = &mut world.cluster;
+    fn abort_switchover(&self) {
+        self.promote(MemberId(1), PromotionReason::Switchover);
+        self.with(|state| {
+            let cluster = &mut state.cluster;
             cluster.epoch = Epoch(7);
             let entry = cluster.history.last_mut().expect("just pushed");
             (entry.epoch, entry.outcome, entry.why) = (Epoch(7), Outcome::GivenUp, "m1 refused: a long transaction".to_owned());
         });
     }
 
-    fn switch(&self, to: Option<MemberId>) {
-        let (old, roll_back) = self.with(|world| (world.cluster.primary.expect("a primary"), world.roll_back));
-        if self.with(|world| world.give_up) {
-            return self.give_up();
+    fn switch_over(&self, to: Option<MemberId>) {
+        let (old, roll_back) = self.with(|state| (state.cluster.primary.expect("a primary"), state.roll_back));
+        if self.with(|state| state.abort) {
+            return self.abort_switchover();
         }
-        let to = self.with(|world| world.elsewhere).or(to).unwrap_or_else(|| MemberId(if old == MemberId(2) { 1 } else { 2 }));
+        let to =
+            self.with(|state| state.forced_target).or(to).unwrap_or_else(|| MemberId(if old == MemberId(2) { 1 } else { 2 }));
         if roll_back {
-            self.appoint(old, AppointReason::Restart);
+            self.promote(old, PromotionReason::Restart);
         } else {
-            self.appoint(to, AppointReason::Switchover);
+            self.promote(to, PromotionReason::Switchover);
         }
     }
 }
 
 #[async_trait]
-impl Backend for Fake {
+impl Backend for FakeAgent {
     fn member(&self) -> MemberView {
-        self.with(|world| world.cluster.members.iter().find(|member| member.id == self.me).expect("a member").clone())
+        self.with(|state| state.cluster.members.iter().find(|member| member.id == self.me).expect("a member").clone())
     }
 
     fn cluster(&self) -> ClusterView {
-        self.with(|world| world.cluster.clone())
+        self.with(|state| state.cluster.clone())
     }
 
     fn settings(&self) -> Settings {
-        self.with(|world| world.settings.clone())
+        self.with(|state| state.settings.clone())
     }
 
     fn server(&self) -> ServerFacts {
@@ -181,59 +177,58 @@ impl Backend for Fake {
     }
 
     fn alive(&self) -> bool {
-        self.with(|world| world.alive)
+        self.with(|state| state.alive)
     }
 
     async fn backups(&self) -> Option<BackupStatus> {
-        self.with(|world| world.backups.clone().filter(|_| world.cluster.primary == Some(self.me)))
+        self.with(|state| state.backups.clone().filter(|_| state.cluster.primary == Some(self.me)))
     }
 
     async fn restore(&self) -> Result<Option<RestoreStatus>, ActError> {
-        self.with(|world| world.refuse.clone()).map_or(Ok(None), Err)
+        self.with(|state| state.error.clone()).map_or(Ok(None), Err)
     }
 
     async fn act(&self, action: Action) -> Result<Value, ActError> {
-        let refuse = self.with(|world| {
-            world.actions.push(action.clone());
-            world.refuse.clone()
+        let refusal = self.with(|state| {
+            state.actions.push(action.clone());
+            state.error.clone()
         });
-        if let Some(error) = refuse {
+        if let Some(error) = refusal {
             return Err(error);
         }
         match action {
             Action::Switchover { dry_run: true, .. } | Action::Failover { dry_run: true, .. } => {
                 return Ok(json!({ "message": "would appoint db-2: it holds everything" }));
             }
-            Action::Switchover { to, .. } => self.switch(to),
-            Action::Failover { to, .. } => self.appoint(to.unwrap_or(MemberId(2)), AppointReason::Forced),
-            Action::Pause(paused) => self.with(|world| world.cluster.paused = paused),
-            Action::SetSettings(settings) => self.with(|world| world.settings = settings),
+            Action::Switchover { to, .. } => self.switch_over(to),
+            Action::Failover { to, .. } => self.promote(to.unwrap_or(MemberId(2)), PromotionReason::Forced),
+            Action::Pause(paused) => self.with(|state| state.cluster.paused = paused),
+            Action::SetSettings(settings) => self.with(|state| state.settings = settings),
             Action::Reinit { .. } | Action::Recover { .. } | Action::Restore { .. } | Action::Verify { .. } => {}
             Action::HandOver { .. } | Action::TakeBack { .. } | Action::Cut(_) => {}
             Action::Remove { dry_run: true, member, .. } => {
                 return Ok(json!({ "message": format!("{member} would be removed") }));
             }
             Action::Backup | Action::SetStopped { .. } => {}
-            Action::Renew(wish) => {
+            Action::Renew(request) => {
                 return Ok(
-                    json!({ "user": wish.account, "old_until": (wish.keep_s > 0).then_some(1_800_000_000 + wish.keep_s) }),
+                    json!({ "user": request.account, "old_until": (request.keep_s > 0).then_some(1_800_000_000 + request.keep_s) }),
                 );
             }
-            Action::Remove { member, .. } => self.with(|world| world.cluster.members.retain(|view| view.id != member)),
+            Action::Remove { member, .. } => self.with(|state| state.cluster.members.retain(|view| view.id != member)),
         }
-        Ok(json!({ "epoch": self.with(|world| world.cluster.epoch) }))
+        Ok(json!({ "epoch": self.with(|state| state.cluster.epoch) }))
     }
 
     fn set_log_level(&self, filter: &str) -> Result<(), String> {
         if filter.contains('!') {
             return Err(format!("'{filter}' is no filter: write for example info,regent=debug"));
         }
-        self.with(|world| world.log = filter.to_owned());
+        self.with(|state| state.log_filter = filter.to_owned());
         Ok(())
     }
 }
 
-/// Epochs, for comparisons in tests.
 #[allow(dead_code, reason = "not every test binary compares epochs")]
 pub(crate) fn epoch(number: u64) -> Epoch {
     Epoch(number)

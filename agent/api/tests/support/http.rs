@@ -1,4 +1,4 @@
-//! A plain HTTP/1.1 client: one request a connection.
+//! A minimal HTTP/1.1 client, with one request per connection.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,34 +9,32 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// An answer.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct HttpReply {
     /// Status code; 0 when the server closed without one.
     pub(crate) status: u16,
     /// Lower-case header lines.
     #[allow(dead_code, reason = "not every test binary looks at headers")]
     pub(crate) headers: String,
-    /// What followed them.
     pub(crate) body: String,
 }
 
-impl Answer {
+impl HttpReply {
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("no JSON: {error}: {self:?}"))
     }
 }
 
-pub(crate) async fn get(address: SocketAddr, path: &str) -> Answer {
-    ask(address, "GET", path, &[], "").await
+pub(crate) async fn get(address: SocketAddr, path: &str) -> HttpReply {
+    send(address, "GET", path, &[], "").await
 }
 
-pub(crate) async fn ask(address: SocketAddr, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {
+pub(crate) async fn send(address: SocketAddr, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> HttpReply {
     let stream = TcpStream::connect(address).await.expect("connect");
-    ask_over(stream, method, path, headers, body).await
+    send_over(stream, method, path, headers, body).await
 }
 
-pub(crate) async fn ask_over<S>(mut stream: S, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Answer
+pub(crate) async fn send_over<S>(mut stream: S, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> HttpReply
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -54,5 +52,5 @@ where
     let text = String::from_utf8_lossy(&bytes).into_owned();
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));
     let status = head.split_whitespace().nth(1).and_then(|code| code.parse().ok()).unwrap_or(0);
-    Answer { status, headers: head.to_lowercase(), body: body.to_owned() }
+    HttpReply { status, headers: head.to_lowercase(), body: body.to_owned() }
 }

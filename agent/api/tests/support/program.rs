@@ -1,11 +1,10 @@
-//! Real programs that the tests talk to; ended by process id when the test ends.
+//! External programs for the tests. Each is killed by its PID when the test ends.
 
 use std::io::Write;
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// A running program.
 pub(crate) struct Program(Child);
 
 static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
@@ -21,7 +20,7 @@ pub(crate) fn free_port(first: u16) -> u16 {
     panic!("no free port from {first} on");
 }
 
-/// Fails with the way out when `name` is not installed.
+/// Panics with installation instructions if `name` is not installed.
 pub(crate) fn require(name: &str, package: &str) {
     let found = std::env::var_os("PATH").is_some_and(|path| std::env::split_paths(&path).any(|dir| dir.join(name).is_file()));
     assert!(
@@ -45,9 +44,9 @@ impl Drop for Program {
     }
 }
 
-/// Runs `name` with `input`; its success and all that it printed.
+/// Runs `name` with `input` on stdin. Returns whether it succeeded, and its stdout and stderr.
 #[allow(dead_code, reason = "not every test binary runs a filter")]
-pub(crate) fn filter(name: &str, package: &str, arguments: &[&str], input: &str) -> (bool, String) {
+pub(crate) fn run_with_input(name: &str, package: &str, arguments: &[&str], input: &str) -> (bool, String) {
     require(name, package);
     let mut command = Command::new(name);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

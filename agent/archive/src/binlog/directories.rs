@@ -41,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn options_of_tables_and_partitions_go() {
+    fn table_and_partition_directory_options_are_blanked() {
         assert_eq!(
             blanked("create table t (i int) data directory='/a''b', INDEX DIRECTORY '/c', ENGINE=Aria"),
             "create table t (i int) ENGINE=Aria"
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_names_and_routines_stay() {
+    fn literals_identifiers_and_routines_are_unchanged() {
         for sql in [
             "CREATE TABLE t (i int, INDEX directory (i)) COMMENT 'it\\'s DATA DIRECTORY \"/a\"'",
             "CREATE PROCEDURE p() CREATE TABLE t (i int) DATA DIRECTORY '/a'",

@@ -5,29 +5,29 @@ use regent_logformat::binlog::{self, uuid};
 
 use super::{Gtid, HEADER};
 
-/// No server of MySQL's gives a transaction a higher number.
+/// The highest GTID transaction number that MySQL assigns.
 const NUMBER_MAX: u64 = i64::MAX.unsigned_abs();
 
-/// `bytes` bytes, little endian.
-pub(super) fn number(event: &[u8], at: usize, bytes: usize) -> Option<u64> {
-    event.get(at..at + bytes).map(binlog::number)
+/// Reads a little-endian integer of `len` bytes.
+pub(super) fn uint_at(event: &[u8], at: usize, len: usize) -> Option<u64> {
+    event.get(at..at + len).map(binlog::number)
 }
 
-/// Flags (1 byte), source (16), number (8), logical clock (17), time of commit here (7). The highest bit of that says that the time at
-/// which the first server has committed it follows (7): this is what its clients knew.
-pub(super) fn untagged(event: &[u8]) -> Option<(Gtid, u64)> {
-    const CAME: u64 = 1 << 55;
+/// Layout: flags (1 byte), source UUID (16), number (8), logical clock (17), immediate commit time (7). If that time's highest
+/// bit is set, the original commit time (7) follows. It takes precedence, because clients saw that commit.
+pub(super) fn untagged_gtid(event: &[u8]) -> Option<(Gtid, u64)> {
+    const HAS_ORIGINAL: u64 = 1 << 55;
     let source = uuid(event.get(HEADER + 1..HEADER + 17)?);
-    let micros = number(event, HEADER + 42, 7)?;
-    let micros = if micros & CAME == 0 { micros } else { number(event, HEADER + 49, 7)? };
-    let number = number(event, HEADER + 17, 8)?;
+    let micros = uint_at(event, HEADER + 42, 7)?;
+    let micros = if micros & HAS_ORIGINAL == 0 { micros } else { uint_at(event, HEADER + 49, 7)? };
+    let number = uint_at(event, HEADER + 17, 8)?;
     (1..=NUMBER_MAX).contains(&number).then_some((Gtid::Mysql { source, number }, micros))
 }
 
-/// A message of MySQL's serialisation library: its version, size and last field that must be known, then fields by their numbers.
-pub(super) fn tagged(event: &[u8]) -> Option<(Gtid, u64)> {
+/// Layout (MySQL's serialization library): version, size, last non-ignorable field ID, then the fields by ID.
+pub(super) fn tagged_gtid(event: &[u8]) -> Option<(Gtid, u64)> {
     let mut rest = event.get(HEADER..)?;
-    let (_version, _size, _known) = (varlen(&mut rest)?, varlen(&mut rest)?, varlen(&mut rest)?);
+    let (_version, _size, _last_required) = (varlen(&mut rest)?, varlen(&mut rest)?, varlen(&mut rest)?);
     let (mut source, mut number, mut tag) = (Vec::new(), 0, String::new());
     loop {
         match varlen(&mut rest)? {
@@ -42,9 +42,9 @@ pub(super) fn tagged(event: &[u8]) -> Option<(Gtid, u64)> {
             }
             6 => {
                 let source = if tag.is_empty() { uuid(&source) } else { format!("{}:{tag}", uuid(&source)) };
-                let here = varlen(&mut rest)?;
-                // The first server's time follows where it is another.
-                let micros = if varlen(&mut rest) == Some(7) { varlen(&mut rest)? } else { here };
+                let immediate = varlen(&mut rest)?;
+                // The original commit time follows only if it differs.
+                let micros = if varlen(&mut rest) == Some(7) { varlen(&mut rest)? } else { immediate };
                 return (number > 0).then_some((Gtid::Mysql { source, number }, micros));
             }
             _ => return None,
@@ -52,21 +52,21 @@ pub(super) fn tagged(event: &[u8]) -> Option<(Gtid, u64)> {
     }
 }
 
-/// As many bytes as the first has ones at its low end, and one more; the other bits are the number.
+/// Reads a variable-length integer. Its size is the first byte's trailing one bits plus one. The other bits are the value.
 fn varlen(rest: &mut &[u8]) -> Option<u64> {
-    let more = usize::try_from(rest.first()?.trailing_ones()).ok()?;
-    let bytes = rest.get(..=more)?;
-    *rest = &rest[more + 1..];
-    if more == 8 {
-        return number(bytes, 1, 8);
+    let extra = usize::try_from(rest.first()?.trailing_ones()).ok()?;
+    let bytes = rest.get(..=extra)?;
+    *rest = &rest[extra + 1..];
+    if extra == 8 {
+        return uint_at(bytes, 1, 8);
     }
-    Some(number(bytes, 0, more + 1)? >> (more + 1))
+    Some(uint_at(bytes, 0, extra + 1)? >> (extra + 1))
 }
 
-/// Sources, and of each the spans of numbers; with tags, the first number says so.
-pub(super) fn previous(event: &[u8]) -> Option<GtidSet> {
+/// Layout: the source count, which also flags the tagged format, then each source with its intervals.
+pub(super) fn previous_gtids(event: &[u8]) -> Option<GtidSet> {
     let (mut set, mut at) = (GtidSet::default(), HEADER + 8);
-    let first = number(event, HEADER, 8)?;
+    let first = uint_at(event, HEADER, 8)?;
     let with_tags = first >> 56 == 1;
     let sources = if with_tags { first >> 8 & 0xffff_ffff_ffff } else { first };
     for _ in 0..sources {
@@ -81,45 +81,45 @@ pub(super) fn previous(event: &[u8]) -> Option<GtidSet> {
             }
             at += before - rest.len() + length;
         }
-        let spans = number(event, at, 8)?;
+        let intervals = uint_at(event, at, 8)?;
         at += 8;
-        for _ in 0..spans {
-            let (from, behind) = (number(event, at, 8)?, number(event, at + 8, 8)?);
-            if from == 0 || behind <= from || behind > NUMBER_MAX {
+        for _ in 0..intervals {
+            let (from, end) = (uint_at(event, at, 8)?, uint_at(event, at + 8, 8)?);
+            if from == 0 || end <= from || end > NUMBER_MAX {
                 return None;
             }
-            set.insert(&source, from, behind - 1);
+            set.insert(&source, from, end - 1);
             at += 16;
         }
     }
     Some(set)
 }
 
-/// Number (8 bytes), domain (4), flags (1); the server is the event's.
-pub(super) fn mariadb(event: &[u8]) -> Option<(Gtid, u8)> {
-    let small = |at| u32::try_from(number(event, at, 4)?).ok();
-    let gtid = Gtid::Mariadb { domain: small(HEADER + 8)?, server: small(5)?, sequence: number(event, HEADER, 8)? };
+/// Layout: sequence number (8 bytes), domain (4), flags (1). The server ID is in the event header.
+pub(super) fn mariadb_gtid(event: &[u8]) -> Option<(Gtid, u8)> {
+    let u32_at = |at| u32::try_from(uint_at(event, at, 4)?).ok();
+    let gtid = Gtid::Mariadb { domain: u32_at(HEADER + 8)?, server: u32_at(5)?, sequence: uint_at(event, HEADER, 8)? };
     Some((gtid, *event.get(HEADER + 12)?))
 }
 
-/// How many (4 bytes, the highest 4 bits are flags), and of each domain, server and number.
-pub(super) fn list(event: &[u8], held: &mut Position) -> Option<()> {
-    let many = number(event, HEADER, 4)? & 0x0fff_ffff;
-    for index in 0..usize::try_from(many).ok()? {
+/// Layout: count (4 bytes, the highest 4 bits are flags), then domain, server ID and sequence number of each GTID.
+pub(super) fn add_gtid_list(event: &[u8], position: &mut Position) -> Option<()> {
+    let count = uint_at(event, HEADER, 4)? & 0x0fff_ffff;
+    for index in 0..usize::try_from(count).ok()? {
         let at = HEADER + 4 + index * 16;
-        let small = |at| u32::try_from(number(event, at, 4)?).ok();
-        let gtid = Gtid::Mariadb { domain: small(at)?, server: small(at + 4)?, sequence: number(event, at + 8, 8)? };
-        gtid.add_to(held);
+        let u32_at = |at| u32::try_from(uint_at(event, at, 4)?).ok();
+        let gtid = Gtid::Mariadb { domain: u32_at(at)?, server: u32_at(at + 4)?, sequence: uint_at(event, at + 8, 8)? };
+        gtid.add_to(position);
     }
     Some(())
 }
 
-/// Whether a statement of MariaDB ends the transaction: thread (4), time (4), length of the database's name (1), error (2), length of
-/// what is said about the session (2); then these, a zero, and the text.
-pub(super) fn ends(event: &[u8], checksum: usize) -> bool {
+/// Whether a MariaDB query event ends its transaction. Layout: thread ID (4 bytes), time (4), database name length (1), error
+/// code (2), status variables length (2), status variables, database name, a zero byte, SQL text.
+pub(super) fn ends_txn(event: &[u8], checksum_len: usize) -> bool {
     let text = || {
-        let (name, session) = (usize::from(*event.get(HEADER + 8)?), usize::try_from(number(event, HEADER + 11, 2)?).ok()?);
-        event.get(HEADER + 13 + session + name + 1..event.len().checked_sub(checksum)?)
+        let (db_len, vars_len) = (usize::from(*event.get(HEADER + 8)?), usize::try_from(uint_at(event, HEADER + 11, 2)?).ok()?);
+        event.get(HEADER + 13 + vars_len + db_len + 1..event.len().checked_sub(checksum_len)?)
     };
     text().is_some_and(|text| {
         matches!(text, b"COMMIT" | b"ROLLBACK") || text.starts_with(b"XA COMMIT") || text.starts_with(b"XA ROLLBACK")
@@ -151,17 +151,17 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_transaction_that_came_from_another_server_has_the_time_of_that_one() {
+    fn replicated_transaction_has_its_original_commit_time() {
         let mut log = gtid(7);
         let times = HEADER + 42;
         log[times + 6] |= 0x80;
         log.extend(&1_700_000_000_000_000_u64.to_le_bytes()[..7]);
-        assert_eq!(untagged(&log).map(|(_, micros)| micros), Some(1_700_000_000_000_000));
-        assert_eq!(untagged(&gtid(7)).map(|(_, micros)| micros), Some(1_766_000_000_000_007));
+        assert_eq!(untagged_gtid(&log).map(|(_, micros)| micros), Some(1_700_000_000_000_000));
+        assert_eq!(untagged_gtid(&gtid(7)).map(|(_, micros)| micros), Some(1_766_000_000_000_007));
     }
 
     #[test]
-    fn numbers_of_one_to_nine_bytes_are_read() {
+    fn varlen_decodes_one_to_nine_bytes() {
         for (bytes, number) in
             [(vec![0b10], 1), (vec![0b1111_1011, 0xff, 0b111], 65535), (vec![0xff, 1, 0, 0, 0, 0, 0, 0, 0x80], 1 << 63 | 1)]
         {

@@ -4,24 +4,21 @@ use std::fmt;
 
 use regent_core::position::{GtidSet, Position};
 
-/// Name of one transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Gtid {
     Mysql { source: String, number: u64 },
     Mariadb { domain: u32, server: u32, sequence: u64 },
 }
 
-// === impl Gtid ===
-
 impl Gtid {
     /// Exactly one GTID: no range and no list.
-    pub(crate) fn read(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let text = text.trim().to_ascii_lowercase();
         if let Some((source, number)) = text.rsplit_once(':') {
             let gtid = Self::Mysql { source: source.to_owned(), number: number.parse().ok()? };
-            let mut one = Position::Mysql(GtidSet::default());
-            gtid.add_to(&mut one);
-            return (one == Position::Mysql(text.parse().ok()?)).then_some(gtid);
+            let mut single = Position::Mysql(GtidSet::default());
+            gtid.add_to(&mut single);
+            return (single == Position::Mysql(text.parse().ok()?)).then_some(gtid);
         }
         let [domain, server, sequence] = text.split('-').collect::<Vec<_>>()[..] else { return None };
         Some(Self::Mariadb { domain: domain.parse().ok()?, server: server.parse().ok()?, sequence: sequence.parse().ok()? })
@@ -30,9 +27,9 @@ impl Gtid {
     pub(crate) fn is_in(&self, position: &Position) -> bool {
         match (self, position) {
             (Self::Mysql { source, number }, Position::Mysql(set)) => {
-                let mut one = GtidSet::default();
-                one.insert(source, *number, *number);
-                set.contains(&one)
+                let mut single = GtidSet::default();
+                single.insert(source, *number, *number);
+                set.contains(&single)
             }
             (Self::Mariadb { domain, server, sequence }, Position::Mariadb(gtids)) => {
                 gtids.newest_of(*domain, *server) >= *sequence
@@ -49,16 +46,16 @@ impl Gtid {
         }
     }
 
-    /// Whether nothing can lie between `held` and this transaction; MySQL's logs say themselves what came before.
-    pub(crate) fn follows(&self, held: &Position) -> bool {
-        let (Self::Mariadb { domain, sequence, .. }, Position::Mariadb(gtids)) = (self, held) else { return true };
+    /// Whether this transaction follows `position` without a gap. Always true on MySQL, whose binlogs list their previous GTIDs.
+    pub(crate) fn follows(&self, position: &Position) -> bool {
+        let (Self::Mariadb { domain, sequence, .. }, Position::Mariadb(gtids)) = (self, position) else { return true };
         let newest = gtids.newest_per_domain();
         let numbers = newest.split(',').filter_map(|gtid| {
             let mut parts = gtid.split('-');
             Some((parts.next()?.parse::<u32>().ok()?, parts.nth(1)?.parse::<u64>().ok()?))
         });
-        let known = numbers.filter(|(other, _)| other == domain).map(|(_, sequence)| sequence).max().unwrap_or(0);
-        known.saturating_add(1) >= *sequence
+        let last = numbers.filter(|(other, _)| other == domain).map(|(_, sequence)| sequence).max().unwrap_or(0);
+        last.saturating_add(1) >= *sequence
     }
 }
 
@@ -71,14 +68,13 @@ impl fmt::Display for Gtid {
     }
 }
 
-/// `held` with everything of `more`.
-pub(super) fn join(held: &Position, more: &Position) -> Position {
-    match (held, more) {
-        (Position::Mysql(held), Position::Mysql(more)) => Position::Mysql(held.union(more)),
-        (Position::Mariadb(mine), Position::Mariadb(theirs)) => {
-            format!("{mine},{theirs}").parse().map_or_else(|_| held.clone(), Position::Mariadb)
+pub(super) fn merge(position: &Position, other: &Position) -> Position {
+    match (position, other) {
+        (Position::Mysql(position), Position::Mysql(other)) => Position::Mysql(position.union(other)),
+        (Position::Mariadb(left), Position::Mariadb(right)) => {
+            format!("{left},{right}").parse().map_or_else(|_| position.clone(), Position::Mariadb)
         }
-        _ => held.clone(),
+        _ => position.clone(),
     }
 }
 
@@ -87,17 +83,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_of_mariadb_whose_log_begins_later_does_not_follow() {
+    fn mariadb_gtid_after_a_sequence_gap_does_not_follow() {
         let stored: Position = Position::Mariadb("0-1-90".parse().expect("GTIDs"));
         let next = |sequence| Gtid::Mariadb { domain: 0, server: 2, sequence };
         assert!(next(91).follows(&stored) && !next(101).follows(&stored));
     }
 
     #[test]
-    fn only_one_gtid_names_a_transaction() {
+    fn parse_accepts_exactly_one_gtid() {
         let uuid = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
         let read =
-            |text: &str| Gtid::read(&text.replace('U', &uuid.to_uppercase())).map(|gtid| gtid.to_string().replace(uuid, "U"));
+            |text: &str| Gtid::parse(&text.replace('U', &uuid.to_uppercase())).map(|gtid| gtid.to_string().replace(uuid, "U"));
         for (text, expected) in [(" U:023", "U:23"), ("U:Tag:1", "U:tag:1"), ("0-01-7", "0-1-7")] {
             assert_eq!(read(text).as_deref(), Some(expected));
         }

@@ -1,14 +1,14 @@
-//! Tracks the statuses that a binary log gives to scheduled events. An applier gives enabled and disabled events the same one.
+//! Tracks the status of scheduled events in a binlog. An applier sets the same status for enabled and disabled events.
 
 use std::collections::BTreeMap;
 
 use regent_engine::mysql_family::tokens::{significant, unquoted};
 
 /// Whether a scheduled event is disabled, by database and name in lower case.
-pub(crate) type IsDisabled = BTreeMap<(String, String), bool>;
+pub(crate) type DisabledEvents = BTreeMap<(String, String), bool>;
 
 /// `None` if the statement is not about an event.
-pub(super) fn track(database: &str, sql: &[u8], events: &mut IsDisabled) -> Option<()> {
+pub(super) fn track(database: &str, sql: &[u8], events: &mut DisabledEvents) -> Option<()> {
     let words: Vec<String> =
         significant(sql).into_iter().map(|token| String::from_utf8_lossy(&sql[token]).to_lowercase()).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -20,12 +20,12 @@ pub(super) fn track(database: &str, sql: &[u8], events: &mut IsDisabled) -> Opti
         ["event", "if", "exists", rest @ ..] | ["event", rest @ ..] => (rest, words[0] == "alter"),
         _ => return None,
     };
-    let (mut event, mut rest) = name(database, rest)?;
+    let (mut event, mut rest) = split_name(database, rest)?;
     let mut is_disabled = if keeps_status { events.remove(&event) } else { Some(false) };
     loop {
         match rest {
             [] | ["do", ..] => break,
-            ["rename", "to", new @ ..] => event = name(database, new)?.0,
+            ["rename", "to", new @ ..] => event = split_name(database, new)?.0,
             ["enable", ..] | ["disable", "on", ..] => is_disabled = Some(false),
             ["disable", ..] => is_disabled = Some(true),
             _ => {}
@@ -37,7 +37,7 @@ pub(super) fn track(database: &str, sql: &[u8], events: &mut IsDisabled) -> Opti
 }
 
 /// The name with which `words` begin, and the words after it.
-fn name<'a>(database: &str, words: &'a [&'a str]) -> Option<((String, String), &'a [&'a str])> {
+fn split_name<'a>(database: &str, words: &'a [&'a str]) -> Option<((String, String), &'a [&'a str])> {
     match words {
         [database, ".", name, rest @ ..] => Some(((unquoted(database), unquoted(name)), rest)),
         [name, rest @ ..] => Some(((database.to_owned(), unquoted(name)), rest)),
@@ -50,8 +50,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_status_that_a_statement_gave_counts() {
-        let mut events = IsDisabled::new();
+    fn last_status_change_of_an_event_wins() {
+        let mut events = DisabledEvents::new();
         for sql in [
             "CREATE DEFINER=`a`@`%` EVENT `pa``used` ON SCHEDULE EVERY 1 DAY DISABLE DO SELECT 1",
             "CREATE EVENT runs ON SCHEDULE EVERY 1 DAY COMMENT 'disable' DO ALTER TABLE t DISABLE KEYS",

@@ -6,14 +6,14 @@ use std::path::Path;
 
 use regent_sys::fs::OpenOptions;
 
-use super::events::number;
-use super::scheduled::{self, IsDisabled};
+use super::events::uint_at;
+use super::scheduled::{self, DisabledEvents};
 use super::{HEADER, Header, MAGIC, directories, kind};
 
 static CRC: crc::Crc<u32> = crc::Crc::<u32>::new(&crc::CRC_32_ISO_HDLC);
 
-/// Blanks the directory options in the file, and adds the statuses that it gives to scheduled events.
-pub(crate) fn prepare_replay(path: &Path, events: &mut IsDisabled) -> io::Result<()> {
+/// Blanks the directory options in the file, and records the status of its scheduled events.
+pub(crate) fn prepare_replay(path: &Path, events: &mut DisabledEvents) -> io::Result<()> {
     visit(path, |database, sql| {
         scheduled::track(&String::from_utf8_lossy(database).to_lowercase(), sql, events);
         directories::blank(sql)
@@ -46,7 +46,7 @@ fn visit(path: &Path, mut visitor: impl FnMut(&[u8], &mut [u8]) -> bool) -> io::
 
 /// `None` if the query event stays as it is.
 fn edit(event: &mut [u8], visitor: &mut impl FnMut(&[u8], &mut [u8]) -> bool) -> Option<()> {
-    let database = HEADER + 13 + usize::try_from(number(event, HEADER + 11, 2)?).ok()?;
+    let database = HEADER + 13 + usize::try_from(uint_at(event, HEADER + 11, 2)?).ok()?;
     let database = database..database + usize::from(*event.get(HEADER + 8)?);
     let mut visit = |bytes: &mut [u8]| {
         let (head, sql) = bytes.split_at_mut_checked(database.end + 1)?;

@@ -2,7 +2,7 @@ use super::events::tests::{event, gtid};
 use super::*;
 use regent_logformat::binlog::uuid;
 
-fn log() -> Vec<u8> {
+fn sample_binlog() -> Vec<u8> {
     let mut previous = 1_u64.to_le_bytes().to_vec();
     previous.extend([0xab; 16]);
     [1_u64, 1, 7].iter().for_each(|number| previous.extend(number.to_le_bytes()));
@@ -11,7 +11,7 @@ fn log() -> Vec<u8> {
     let all = [
         MAGIC.to_vec(),
         format,
-        event(kind::PREVIOUS, &previous),
+        event(kind::PREVIOUS_GTIDS, &previous),
         gtid(7),
         rows.clone(),
         event(kind::XID, &[0; 8]),
@@ -21,50 +21,50 @@ fn log() -> Vec<u8> {
     all.concat()
 }
 
-fn held(text: &str) -> Position {
+fn position(text: &str) -> Position {
     let source = uuid(&[0xab; 16]);
     Position::Mysql(format!("{source}:{text}").parse().expect("GTIDs"))
 }
 
 #[test]
-fn a_walk_sees_the_same_whatever_the_buffers() {
-    let log = log();
+fn scan_is_independent_of_buffer_size() {
+    let log = sample_binlog();
     for size in [1, 7, 64, 333, log.len()] {
-        let mut walk = Walk::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql));
-        let (mut from, mut to, mut seen) = (0, 0, Vec::new());
+        let mut scanner = Scanner::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql));
+        let (mut from, mut to, mut gtids) = (0, 0, Vec::new());
         while to < log.len() {
             to = (to + size).min(log.len());
-            let (passed, _) = walk
-                .pass(&log[from..to], &mut |begins| {
-                    seen.push(begins.gtid.to_string());
+            let (consumed, _) = scanner
+                .scan(&log[from..to], &mut |start| {
+                    gtids.push(start.gtid.to_string());
                     true
                 })
                 .expect("good");
-            from += passed;
+            from += consumed;
         }
-        assert_eq!((from, seen.len()), (log.len(), 2), "buffers of {size}");
-        assert_eq!(walk.held(), &held("1-7"), "8 may go on");
-        walk.settle();
-        assert_eq!(walk.held(), &held("1-8"));
+        assert_eq!((from, gtids.len()), (log.len(), 2), "buffers of {size}");
+        assert_eq!(scanner.position(), &position("1-7"), "8 may go on");
+        scanner.finish_txn();
+        assert_eq!(scanner.position(), &position("1-8"));
     }
 }
 
 #[test]
-fn a_number_that_no_transaction_has_is_damage_and_not_our_end() {
+fn out_of_range_gtid_is_reported_as_damage() {
     for number in [0, u64::MAX] {
         let log = [MAGIC.to_vec(), event(kind::FORMAT, &[0; 6]), gtid(number)].concat();
-        let mut walk = Walk::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql));
-        let said = walk.pass(&log, &mut |begins| begins.gtid.is_in(&held("1-7"))).expect_err("damaged");
-        assert!(said.contains("damaged"), "{said}");
+        let mut scanner = Scanner::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql));
+        let error = scanner.scan(&log, &mut |start| start.gtid.is_in(&position("1-7"))).expect_err("damaged");
+        assert!(error.contains("damaged"), "{error}");
     }
 }
 
 #[test]
-fn a_walk_stops_before_what_is_not_wanted() {
-    let log = log();
-    let mut walk = Walk::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql));
-    let acknowledged = held("1-7");
-    let (passed, stop) = walk.pass(&log, &mut |begins| begins.gtid.is_in(&acknowledged)).expect("good");
-    assert_eq!((stop, &log[passed..passed + 40]), (Stop::Unwanted, &gtid(8)[..40]));
-    assert_eq!(walk.held(), &acknowledged);
+fn scan_stops_before_a_rejected_transaction() {
+    let log = sample_binlog();
+    let mut scanner = Scanner::new(EngineKind::Mysql, Position::empty(EngineKind::Mysql));
+    let acknowledged = position("1-7");
+    let (consumed, stop) = scanner.scan(&log, &mut |start| start.gtid.is_in(&acknowledged)).expect("good");
+    assert_eq!((stop, &log[consumed..consumed + 40]), (Stop::Rejected, &gtid(8)[..40]));
+    assert_eq!(scanner.position(), &acknowledged);
 }

@@ -18,86 +18,90 @@ use regent_core::Reason;
 use super::{Catalogue, Refusal};
 use crate::layout::Piece;
 
-/// Agents ask their servers each second or so: less is no difference of clocks.
-const NOTED: SignedDuration = SignedDuration::from_secs(2);
+/// Agents poll their servers about once a second, so a smaller difference is not clock skew.
+const MIN_SKEW: SignedDuration = SignedDuration::from_secs(2);
 
-/// Beyond this the first of two is too likely not the one that is meant.
-const FAR: SignedDuration = SignedDuration::from_mins(10);
+/// Beyond this skew, the first occurrence is unlikely to be the intended target.
+const MAX_SKEW: SignedDuration = SignedDuration::from_mins(10);
 
-/// Two primaries' clocks did not agree on an instant.
+/// A time that occurred twice on the primaries' clocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Twice {
-    /// Who served first.
+pub struct AmbiguousTime {
+    /// The earlier primary.
     pub first: String,
-    /// Who took over.
+    /// The later primary. The same member, if its clock was set back.
     pub then: String,
-    /// So much its clock was behind, at least.
+    /// A lower bound of how far the later clock was behind.
     pub behind: SignedDuration,
 }
 
-// === impl Catalogue ===
-
 impl Catalogue {
-    /// Whether an instant came twice.
+    /// Whether the time `at` occurred twice.
     #[must_use]
-    pub fn twice(&self, at: Timestamp) -> Option<Twice> {
-        self.of_two_primaries(at).or_else(|| {
-            let (_, behind, piece) = self.set_back(at)?;
-            let member = self.began.get(&piece.reign).map(|began| began.member.clone()).unwrap_or_default();
-            Some(Twice { first: member.clone(), then: member, behind })
+    pub fn ambiguity(&self, at: Timestamp) -> Option<AmbiguousTime> {
+        self.skew_at_failover(at).or_else(|| {
+            let (_, behind, piece) = self.find_clock_reset(at)?;
+            let member = self.epochs.get(&piece.reign).map(|start| start.member.clone()).unwrap_or_default();
+            Some(AmbiguousTime { first: member.clone(), then: member, behind })
         })
     }
 
-    /// Refuses an instant whose two times lie far apart, and says where in the log the second one is.
-    pub(super) fn see_one_meant(&self, at: Timestamp) -> Result<(), Refusal> {
-        let Some((place, behind, _)) = self.set_back(at).filter(|(_, behind, _)| *behind > FAR) else { return Ok(()) };
-        let is_before = |piece: &&Piece| piece.behind_s > 0 && clock(piece) <= at;
-        let then = self.line[place..].iter().take_while(is_before).last().unwrap_or(&self.line[place]);
+    /// Refuses a time whose two occurrences are far apart. The error gives the position of the second.
+    pub(super) fn check_unambiguous(&self, at: Timestamp) -> Result<(), Refusal> {
+        let Some((index, behind, _)) = self.find_clock_reset(at).filter(|(_, behind, _)| *behind > MAX_SKEW) else {
+            return Ok(());
+        };
+        let is_before = |piece: &&Piece| piece.behind_s > 0 && primary_clock(piece) <= at;
+        let second = self.lineage[index..].iter().take_while(is_before).last().unwrap_or(&self.lineage[index]);
         let why = Reason::TargetAmbiguous.tag(format!(
             "the primary's clock went back by {} s, so {at} occurred twice, and recovery would stop at the first; at the second \
              the position was {}: pass --before with the next transaction, or --latest",
             behind.as_secs(),
-            then.reaches
+            second.reaches
         ));
         Err(Refusal { why, before: None, after: None })
     }
 
-    /// The first piece whose clock had this instant before it, though it had been passed; and how far the clock was behind.
-    fn set_back(&self, at: Timestamp) -> Option<(usize, SignedDuration, &Piece)> {
-        let all = self.line.iter().enumerate().map(|(place, piece)| (place, piece.complete.duration_since(clock(piece)), piece));
-        all.filter(|(_, behind, _)| *behind >= NOTED).find(|(_, _, piece)| clock(piece) <= at && at <= piece.complete)
+    /// The first piece whose clock was back before `at` after the archive had passed it, and how far that clock was behind.
+    fn find_clock_reset(&self, at: Timestamp) -> Option<(usize, SignedDuration, &Piece)> {
+        let all = self
+            .lineage
+            .iter()
+            .enumerate()
+            .map(|(index, piece)| (index, piece.complete.duration_since(primary_clock(piece)), piece));
+        all.filter(|(_, behind, _)| *behind >= MIN_SKEW).find(|(_, _, piece)| primary_clock(piece) <= at && at <= piece.complete)
     }
 
-    fn of_two_primaries(&self, at: Timestamp) -> Option<Twice> {
-        let changes = self.line.windows(2).enumerate().filter(|(_, pair)| pair[0].reign != pair[1].reign);
-        changes.rev().find_map(|(place, pair)| {
-            let (old, new) = (pair[0].complete, self.began.get(&pair[1].reign)?);
+    fn skew_at_failover(&self, at: Timestamp) -> Option<AmbiguousTime> {
+        let changes = self.lineage.windows(2).enumerate().filter(|(_, pair)| pair[0].reign != pair[1].reign);
+        changes.rev().find_map(|(index, pair)| {
+            let (old, new) = (pair[0].complete, self.epochs.get(&pair[1].reign)?);
             let behind = old.duration_since(new.at);
-            // What the old one has written last may be in the first pieces of the new one.
-            let over = self.line[place + 1..].iter().map(|piece| piece.complete).find(|complete| *complete > old);
-            let is_within = new.at <= at && over.is_none_or(|over| at <= over);
-            let first = self.began.get(&pair[0].reign).map(|began| began.member.clone()).unwrap_or_default();
-            (behind >= NOTED && is_within).then(|| Twice { first, then: new.member.clone(), behind })
+            // The old primary's last writes may be in the new primary's first pieces.
+            let end = self.lineage[index + 1..].iter().map(|piece| piece.complete).find(|complete| *complete > old);
+            let is_within = new.at <= at && end.is_none_or(|end| at <= end);
+            let first = self.epochs.get(&pair[0].reign).map(|start| start.member.clone()).unwrap_or_default();
+            (behind >= MIN_SKEW && is_within).then(|| AmbiguousTime { first, then: new.member.clone(), behind })
         })
     }
 }
 
-/// What the primary's clock said.
-pub(super) fn clock(piece: &Piece) -> Timestamp {
+/// The time on the primary's clock when it archived the piece.
+pub(super) fn primary_clock(piece: &Piece) -> Timestamp {
     piece.complete.checked_sub(SignedDuration::from_secs(piece.behind_s.into())).unwrap_or(Timestamp::MIN)
 }
 
-impl fmt::Display for Twice {
+impl fmt::Display for AmbiguousTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { first, then, behind } = self;
         let seconds = behind.as_secs();
-        let why = match first == then {
+        let cause = match first == then {
             true => format!("went back by {seconds} s"),
             false => format!("was {seconds} s behind when it took over from {first}"),
         };
         write!(
             f,
-            "the clock of {then} {why}, so this time occurred twice: recovery stops at the first, and omits the writes between \
+            "the clock of {then} {cause}, so this time occurred twice: recovery stops at the first, and omits the writes between \
              the two; for an exact target, pass --before with a transaction"
         )
     }
@@ -111,13 +115,13 @@ mod tests {
     use regent_core::{EngineKind, Epoch};
 
     use super::*;
-    use crate::layout::{Began, Piece, Reign};
+    use crate::layout::{EpochId, EpochStart, Piece};
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(second).expect("an instant")
     }
 
-    fn piece(reign: Reign, number: u64, complete: i64) -> Piece {
+    fn piece(reign: EpochId, number: u64, complete: i64) -> Piece {
         Piece {
             reign,
             number,
@@ -130,43 +134,43 @@ mod tests {
             last: None,
             stored: 0,
             standalone: false,
-            starts: None,
+            previous_end: None,
         }
     }
 
     #[test]
-    fn an_instant_that_two_primaries_had_is_named_and_no_other() {
-        let [one, two] = [1, 2].map(|epoch| Reign { generation: 0, epoch: Epoch(epoch) });
+    fn only_times_on_both_primaries_clocks_are_ambiguous() {
+        let [one, two] = [1, 2].map(|epoch| EpochId { generation: 0, epoch: Epoch(epoch) });
         let pieces = [
             (one, vec![piece(one, 1, 590), piece(one, 2, 600)]),
-            // Its clock has caught up with the last one.
+            // The new primary's clock has caught up by the last piece.
             (two, vec![piece(two, 1, 600), piece(two, 2, 610)]),
         ];
-        let began = |reign, second, member: &str| {
+        let start = |reign, second, member: &str| {
             let position = Position::empty(EngineKind::Mysql);
-            (reign, Began { reign, position, at: at(second), member: member.to_owned(), follows: None, promoted_ms: None })
+            (reign, EpochStart { reign, position, at: at(second), member: member.to_owned(), follows: None, promoted_ms: None })
         };
-        let began = BTreeMap::from([began(one, 100, "m1"), began(two, 500, "m2")]);
-        let catalogue = Catalogue::new(Vec::new(), BTreeMap::from(pieces), began);
-        let twice = Twice { first: "m1".to_owned(), then: "m2".to_owned(), behind: SignedDuration::from_secs(100) };
-        for (second, told) in [(499, None), (550, Some(&twice)), (605, Some(&twice)), (611, None)] {
-            assert_eq!(catalogue.twice(at(second)).as_ref(), told, "{second}");
+        let start = BTreeMap::from([start(one, 100, "m1"), start(two, 500, "m2")]);
+        let catalogue = Catalogue::new(Vec::new(), BTreeMap::from(pieces), start);
+        let ambiguous = AmbiguousTime { first: "m1".to_owned(), then: "m2".to_owned(), behind: SignedDuration::from_secs(100) };
+        for (second, expected) in [(499, None), (550, Some(&ambiguous)), (605, Some(&ambiguous)), (611, None)] {
+            assert_eq!(catalogue.ambiguity(at(second)).as_ref(), expected, "{second}");
         }
     }
 
     #[test]
-    fn instants_that_a_wrong_clock_has_passed_are_named_and_refused_where_it_was_far_ahead() {
-        let reign = Reign { generation: 0, epoch: Epoch(1) };
+    fn clock_reset_is_reported_and_a_large_one_refuses_the_target() {
+        let epoch = EpochId { generation: 0, epoch: Epoch(1) };
         let with_jump = |ahead: u32| {
-            let passed = 1000 + i64::from(ahead);
-            let behind = |number, behind_s| Piece { behind_s, ..piece(reign, number, passed) };
-            let pieces = vec![piece(reign, 1, 990), piece(reign, 2, passed), behind(3, ahead - 10), behind(4, ahead - 50)];
-            Catalogue::new(Vec::new(), BTreeMap::from([(reign, pieces)]), BTreeMap::new())
+            let peak = 1000 + i64::from(ahead);
+            let behind = |number, behind_s| Piece { behind_s, ..piece(epoch, number, peak) };
+            let pieces = vec![piece(epoch, 1, 990), piece(epoch, 2, peak), behind(3, ahead - 10), behind(4, ahead - 50)];
+            Catalogue::new(Vec::new(), BTreeMap::from([(epoch, pieces)]), BTreeMap::new())
         };
         let (near, far) = (with_jump(100), with_jump(86_400));
-        assert!(near.twice(at(1030)).is_some_and(|twice| twice.to_string().contains("went back by 90 s")));
-        assert_eq!((near.twice(at(995)), near.twice(at(1101)), near.see_one_meant(at(1030))), (None, None, Ok(())));
-        assert!(far.see_one_meant(at(20_000)).is_err_and(|refusal| refusal.why.contains("--before")));
-        assert_eq!(far.see_one_meant(at(995)), Ok(()));
+        assert!(near.ambiguity(at(1030)).is_some_and(|twice| twice.to_string().contains("went back by 90 s")));
+        assert_eq!((near.ambiguity(at(995)), near.ambiguity(at(1101)), near.check_unambiguous(at(1030))), (None, None, Ok(())));
+        assert!(far.check_unambiguous(at(20_000)).is_err_and(|refusal| refusal.why.contains("--before")));
+        assert_eq!(far.check_unambiguous(at(995)), Ok(()));
     }
 }

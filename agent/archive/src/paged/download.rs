@@ -11,10 +11,10 @@ use regent_sys::fs::{self, OpenOptions, Permissions};
 
 use super::format::{Index, Run, runs};
 use crate::error::Error;
+use crate::history::writers::Writers;
+use crate::history::{BackupHistory, Progress, ProgressFn, blocking};
 use crate::layout::{BaseId, Manifest, name};
 use crate::parts::{self, Item};
-use crate::place::writers::Writers;
-use crate::place::{Place, Progress, Told, blocking};
 
 /// The directory that is being restored. Blocks.
 struct Target {
@@ -23,7 +23,7 @@ struct Target {
     files: BTreeMap<PathBuf, (u64, u32)>,
 }
 
-impl Place {
+impl BackupHistory {
     pub(super) async fn index(&self, id: &BaseId, manifest: &Manifest) -> Result<Index, Error> {
         let parse = |name: &str, part: &[u8]| serde_json::from_slice(part).map_err(|error| Error::damaged(name, error));
         self.read_part(id, manifest.parts.saturating_sub(1), parse).await
@@ -37,12 +37,12 @@ impl Place {
         &self,
         id: &BaseId,
         manifest: &Manifest,
-        into: &Path,
-        progress: Told<'_>,
+        dest: &Path,
+        progress: ProgressFn<'_>,
     ) -> Result<(), Error> {
         let (chain, index, writers) = (self.chain(id, manifest).await?, self.index(id, manifest).await?, Writers::default());
-        let (gate, root, name) = (writers.gate(), into.to_owned(), id.to_string());
-        let target = Arc::new(blocking(move || gate.pass(|| Target::create(root, &name, index))).await?);
+        let (gate, root, name) = (writers.gate(), dest.to_owned(), id.to_string());
+        let target = Arc::new(blocking(move || gate.run(|| Target::create(root, &name, index))).await?);
         let (parts, mut done) = (chain.iter().map(|(_, manifest)| manifest.parts).sum::<u64>(), 0);
         let mut count_part = || {
             done += 1;
@@ -53,7 +53,7 @@ impl Place {
         }
         progress(Progress { done: manifest.bytes, total: manifest.bytes });
         let gate = writers.gate();
-        blocking(move || gate.pass(|| target.set_modes())).await
+        blocking(move || gate.run(|| target.set_modes())).await
     }
 
     async fn apply_pages(
@@ -67,11 +67,11 @@ impl Place {
         let (index, is_full) = (Arc::new(self.index(id, manifest).await?), manifest.parent.is_none());
         let apply = |number| {
             let (gate, target, index) = (writers.gate(), Arc::clone(target), Arc::clone(&index));
-            self.read_part(id, number, move |name, part| gate.pass(|| target.write(&index, &runs(name, part)?, is_full)))
+            self.read_part(id, number, move |name, part| gate.run(|| target.write(&index, &runs(name, part)?, is_full)))
         };
         let numbers: Vec<u64> =
             (0..manifest.parts.saturating_sub(1)).filter(|number| !index.hash_parts.contains(number)).collect();
-        let (mut parts, mut total) = (stream::iter(numbers).map(apply).buffer_unordered(self.store.limits().downloads()), 0);
+        let (mut parts, mut total) = (stream::iter(numbers).map(apply).buffer_unordered(self.repo.limits().max_downloads()), 0);
         while let Some(bytes) = parts.try_next().await? {
             total += bytes;
             count_part();

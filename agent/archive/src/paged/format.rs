@@ -14,11 +14,11 @@ use crate::parts::Item;
 /// The unit of comparison: a PostgreSQL page, or half an InnoDB page. A file's last page may be shorter.
 pub(super) const PAGE: usize = 8 << 10;
 /// Bytes of a page's BLAKE3 hash that are kept.
-pub(super) const HASH: usize = 16;
+pub(super) const HASH_LEN: usize = 16;
 /// A part is complete at this size.
-const PART: usize = 16 << 20;
+const PART_SIZE: usize = 16 << 20;
 /// Upper bound of a run's size in the list.
-const RUN: usize = 48;
+const RUN_ENTRY_MAX: usize = 48;
 
 /// What a backup restores, and where it is.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -49,13 +49,13 @@ pub(super) struct PartBuilder {
     runs: Vec<(u64, u64, usize)>,
 }
 
-pub(super) fn hash(page: &[u8]) -> [u8; HASH] {
+pub(super) fn hash(page: &[u8]) -> [u8; HASH_LEN] {
     *blake3::hash(page).as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes")
 }
 
 /// The size of the hashes of a file's first `bytes`.
 pub(super) fn hash_bytes(bytes: u64) -> u64 {
-    bytes.div_ceil(PAGE as u64) * HASH as u64
+    bytes.div_ceil(PAGE as u64) * HASH_LEN as u64
 }
 
 /// The runs of the part `name`.
@@ -94,7 +94,7 @@ impl Run<'_> {
 impl PartBuilder {
     pub(super) fn push(&mut self, file: u64, offset: u64, bytes: &[u8]) {
         if self.is_empty() {
-            self.bytes.reserve_exact(PART + 2 * PAGE);
+            self.bytes.reserve_exact(PART_SIZE + 2 * PAGE);
         }
         match self.runs.last_mut() {
             Some((last, start, length)) if *last == file && *start + *length as u64 == offset => *length += bytes.len(),
@@ -108,7 +108,7 @@ impl PartBuilder {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.bytes.len() + self.runs.len() * RUN >= PART
+        self.bytes.len() + self.runs.len() * RUN_ENTRY_MAX >= PART_SIZE
     }
 
     /// Returns the part, and starts a new one.

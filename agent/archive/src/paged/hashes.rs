@@ -19,7 +19,7 @@ pub(super) struct PageHashes {
 }
 
 impl PageHashes {
-    /// Has room for the files of `parent`, and no hashes yet.
+    /// Allocates space for the hashes of `parent`'s files.
     pub(super) fn create(directory: &Path, parent: &Index) -> Result<Self, Error> {
         let (mut ranges, mut end) = (BTreeMap::new(), 0);
         for (path, size) in parent.files() {
@@ -34,7 +34,7 @@ impl PageHashes {
         })
     }
 
-    /// Takes hashes of one backup of the chain, oldest backup first.
+    /// Applies the hashes of one backup of the chain. Call it for the oldest backup first.
     pub(super) fn apply(&self, index: &Index, runs: &[Run<'_>]) -> Result<(), Error> {
         for run in runs {
             let Some(range) = index.path_of(run.file).and_then(|path| self.ranges.get(path)) else { continue };

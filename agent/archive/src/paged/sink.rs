@@ -8,18 +8,18 @@ use std::time::Instant;
 use regent_sys::fs;
 use tokio::sync::mpsc;
 
-use super::format::{HASH, Index, PAGE, PartBuilder, hash, hash_bytes};
+use super::format::{HASH_LEN, Index, PAGE, PartBuilder, hash, hash_bytes};
 use super::hashes::PageHashes;
 use crate::error::Error;
 use crate::limits::Limits;
 use crate::parts::{self, Item};
 
 /// Small enough to stay in the CPU's cache between reading and hashing.
-const READ: usize = 256 << 10;
+const READ_SIZE: usize = 256 << 10;
 /// Progress is reported after this many bytes, also if no page has changed.
-const REPORT: u64 = 16 << 20;
+const PROGRESS_STEP: u64 = 16 << 20;
 
-/// From the sink to its upload.
+/// A message from the sink to its upload.
 #[derive(Debug)]
 pub(super) enum Output {
     Part { number: u64, bytes: Vec<u8> },
@@ -52,13 +52,13 @@ struct Packer {
     pages: PartBuilder,
     hashes: PartBuilder,
     parts: u64,
-    read: u64,
+    bytes_read: u64,
 }
 
 impl Sink {
     pub(super) fn new(index: Index, parent: Option<PageHashes>, limits: Limits, output: mpsc::Sender<Output>) -> Self {
         let (pages, hashes) = Default::default();
-        let packer = Packer { parent, limits, output, index, pages, hashes, parts: 0, read: 0 };
+        let packer = Packer { parent, limits, output, index, pages, hashes, parts: 0, bytes_read: 0 };
         Self { entries: BTreeMap::new(), next_entry: 0, packer }
     }
 
@@ -75,7 +75,7 @@ impl Sink {
     /// Adds a whole file. It replaces an earlier file of that name.
     pub fn file(&mut self, path: &Path, mode: u32, mut contents: impl Read) -> Result<(), Error> {
         self.add(Item::empty_file(path, mode))?;
-        let mut buffer = vec![0; READ];
+        let mut buffer = vec![0; READ_SIZE];
         loop {
             match contents.read(&mut buffer) {
                 Ok(0) => return self.close(path),
@@ -135,7 +135,7 @@ impl Sink {
     }
 
     fn add(&mut self, item: Item) -> Result<(), Error> {
-        item.check().map_err(|why| Error::Invalid(format!("the backup would not be restorable: {why}")))?;
+        item.check().map_err(|reason| Error::Invalid(format!("the backup would not be restorable: {reason}")))?;
         let tail = matches!(item, Item::File { .. }).then(Vec::new);
         self.entries.insert(item.path().to_owned(), Entry { number: self.next_entry, item, tail });
         self.next_entry += 1;
@@ -178,7 +178,7 @@ impl Packer {
     fn pack(&mut self, file: u64, path: &Path, start: u64, pages: &[u8]) -> Result<(), Error> {
         let range = start..start + pages.len() as u64;
         let known = self.parent.as_ref().map(|parent| parent.read(path, range.clone())).transpose()?.unwrap_or_default();
-        let mut known = known.chunks(HASH);
+        let mut known = known.chunks(HASH_LEN);
         for (offset, page) in range.step_by(PAGE).zip(pages.chunks(PAGE)) {
             let hash = hash(page);
             if known.next() != Some(&hash) {
@@ -193,8 +193,12 @@ impl Packer {
 
     fn count(&mut self, bytes: u64) -> Result<(), Error> {
         std::thread::sleep(self.limits.pause_for(bytes, Instant::now()));
-        self.read += bytes;
-        if self.read % REPORT < bytes || self.output.is_closed() { self.send(Output::Progress(self.read)) } else { Ok(()) }
+        self.bytes_read += bytes;
+        if self.bytes_read % PROGRESS_STEP < bytes || self.output.is_closed() {
+            self.send(Output::Progress(self.bytes_read))
+        } else {
+            Ok(())
+        }
     }
 
     fn flush(&mut self, is_due: fn(&PartBuilder) -> bool) -> Result<(), Error> {

@@ -11,11 +11,11 @@ use super::chain::Chains;
 use super::format::Index;
 use super::hashes::PageHashes;
 use super::sink::{Output, Sink};
-use crate::catalogue::Base;
+use crate::catalogue::BaseBackup;
 use crate::error::Error;
+use crate::history::base::Checksums;
+use crate::history::{BackupHistory, Progress, ProgressFn, blocking};
 use crate::layout::{BaseId, Manifest, name};
-use crate::place::base::Checksums;
-use crate::place::{Place, Progress, Told, blocking};
 
 /// What decides between a full and an incremental backup.
 #[derive(Clone, Debug)]
@@ -28,10 +28,10 @@ pub struct UploadOptions {
     pub temporary_dir: PathBuf,
 }
 
-/// A backup that is being stored. After a failure, [`Place::delete_base`] removes its parts.
+/// A backup that is being stored. After a failure, [`BackupHistory::delete_base`] removes its parts.
 #[derive(Debug)]
 pub struct Upload {
-    place: Place,
+    history: BackupHistory,
     id: BaseId,
     parent: Option<BaseId>,
     input: mpsc::Receiver<Output>,
@@ -45,14 +45,14 @@ pub struct Uploaded {
     checksums: Checksums,
 }
 
-impl Place {
+impl BackupHistory {
     /// Starts a backup. It is incremental if the options allow that and the newest backup is intact.
     pub async fn begin_upload(&self, options: &UploadOptions) -> Result<(Sink, Upload), Error> {
         let (parent, hashes) = self.find_parent(options).await?.unzip();
         let (output, input) = mpsc::channel(1);
-        let index = Index { recipients: self.store.recipients(), ..Index::default() };
-        let sink = Sink::new(index, hashes, self.store.limits().clone(), output);
-        Ok((sink, Upload { place: self.clone(), id: BaseId::unused().paged(parent.is_some()), parent, input }))
+        let index = Index { recipients: self.repo.recipients(), ..Index::default() };
+        let sink = Sink::new(index, hashes, self.repo.limits().clone(), output);
+        Ok((sink, Upload { history: self.clone(), id: BaseId::generate().paged(parent.is_some()), parent, input }))
     }
 
     async fn find_parent(&self, options: &UploadOptions) -> Result<Option<(BaseId, PageHashes)>, Error> {
@@ -61,7 +61,7 @@ impl Place {
         let Some(parent) = Chains::new(&bases).next_parent(&options.member, days, Timestamp::now()) else { return Ok(None) };
         match self.read_hashes(parent, &options.temporary_dir).await {
             Ok(hashes) => Ok(Some((parent.id.clone(), hashes))),
-            Err(error) if error.may_pass() => Err(error),
+            Err(error) if error.is_transient() => Err(error),
             Err(error) => {
                 tracing::error!(parent = %parent.id, %error, "Taking a full backup instead of an incremental one");
                 Ok(None)
@@ -70,10 +70,10 @@ impl Place {
     }
 
     /// Fails if a backup on top of `parent` would not be restorable with the current key.
-    async fn read_hashes(&self, parent: &Base, directory: &Path) -> Result<PageHashes, Error> {
+    async fn read_hashes(&self, parent: &BaseBackup, directory: &Path) -> Result<PageHashes, Error> {
         self.check_complete(&parent.id, &parent.manifest).await?;
         let index = self.index(&parent.id, &parent.manifest).await?;
-        if index.recipients != self.store.recipients() {
+        if index.recipients != self.repo.recipients() {
             return Err(Error::Invalid("the encryption key has changed".to_owned()));
         }
         let failure = self.last_drill().await?.map(|drill| drill.error).unwrap_or_default();
@@ -81,7 +81,7 @@ impl Place {
         let hashes = Arc::new(PageHashes::create(directory, &index)?);
         for (id, manifest) in self.chain(&parent.id, &parent.manifest).await? {
             if let Some(damage) = recorded.iter().find(|damage| damage.part().is_some_and(|(base, _)| base == id)) {
-                return Err(Error::damaged(&damage.object, &damage.why));
+                return Err(Error::damaged(&damage.object, &damage.reason));
             }
             // Earlier releases record a damaged part only in the error of a restore.
             if failure.contains(&name::base(&id)) {
@@ -98,14 +98,13 @@ impl Place {
 }
 
 impl Upload {
-    /// The backup's name.
     #[must_use]
     pub fn id(&self) -> &BaseId {
         &self.id
     }
 
     /// Stores parts until the sink is finished. `total` is the expected size of all files, for `progress`.
-    pub async fn transfer(mut self, total: u64, progress: Told<'_>) -> Result<Uploaded, Error> {
+    pub async fn transfer(mut self, total: u64, progress: ProgressFn<'_>) -> Result<Uploaded, Error> {
         let mut finished = None;
         let parts = stream::poll_fn(|context| self.input.poll_recv(context)).filter_map(|output| {
             match output {
@@ -115,15 +114,21 @@ impl Upload {
             }
             future::ready(None)
         });
-        let uploads = parts.map(|(number, bytes)| self.place.write_part(&self.id, number, move || Ok(bytes)));
-        let checksums = uploads.buffer_unordered(self.place.store.limits().uploads()).try_collect().await?;
+        let uploads = parts.map(|(number, bytes)| self.history.write_part(&self.id, number, move || Ok(bytes)));
+        let checksums = uploads.buffer_unordered(self.history.repo.limits().max_uploads()).try_collect().await?;
         let bytes = finished.ok_or_else(|| Error::Invalid("the source of the backup ended early".to_owned()))?;
         progress(Progress { done: bytes, total: bytes });
         Ok(Uploaded { upload: self, bytes, checksums })
     }
 
     /// Feeds the data directory of a stopped server into `sink`, and stores it.
-    pub async fn transfer_tree(self, mut sink: Sink, root: &Path, total: u64, progress: Told<'_>) -> Result<Uploaded, Error> {
+    pub async fn transfer_tree(
+        self,
+        mut sink: Sink,
+        root: &Path,
+        total: u64,
+        progress: ProgressFn<'_>,
+    ) -> Result<Uploaded, Error> {
         let root = root.to_owned();
         // The sink outlives a failed read, so the first error is the cause.
         let read = async {
@@ -138,7 +143,7 @@ impl Upload {
 impl Uploaded {
     /// Writes the manifest. The backup exists once this has returned.
     pub async fn commit(self, manifest: Manifest) -> Result<(), Error> {
-        let Self { upload: Upload { place, id, parent, .. }, bytes, checksums } = self;
-        place.commit_base(&id, Manifest { parent, bytes, ..manifest }, &checksums).await
+        let Self { upload: Upload { history, id, parent, .. }, bytes, checksums } = self;
+        history.commit_base(&id, Manifest { parent, bytes, ..manifest }, &checksums).await
     }
 }

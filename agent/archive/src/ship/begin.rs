@@ -1,9 +1,9 @@
 //! Finds the end of the archive, and the same position in the WAL or binlog of a new primary.
 //!
 //! ```text
-//!   epoch 4, by m1, stored   ▪ ▪ ▪ ▪│▪ never counted: m2 took over without it
+//!   epoch 4, by m1, stored   ▪ ▪ ▪ ▪│▪ discarded: m2 was promoted without it
 //!   epoch 5, by m2, nothing         │
-//!   epoch 6, by m1                  └ goes on from here: its own log has the last transaction of that piece, with the same time
+//!   epoch 6, by m1                  └ continues here: its binlog has that piece's last transaction, with the same time
 //! ```
 //!
 //! A former primary that is promoted again reuses the numbers of transactions that a failover discarded.
@@ -15,141 +15,147 @@ use jiff::Timestamp;
 use regent_core::Epoch;
 use regent_core::position::Position;
 
-use super::{Run, Serving, Shipper, unreadable};
+use super::{EpochRun, PrimaryInfo, Shipper, read_error};
 use crate::error::Error;
-use crate::layout::{Began, Piece, Reign, name};
-use crate::lineage::up_to;
-use crate::place::blocking;
-use crate::tail::{Failed, Tail, known};
+use crate::history::blocking;
+use crate::layout::{EpochId, EpochStart, Piece, name};
+use crate::lineage::common_prefix;
+use crate::tail::{Tail, TailError, find_in_binlogs};
 
 /// Pieces at the end of an epoch that are compared with the server's own log.
-const COMPARED: u64 = 64;
-/// Headers that are read at once.
-const MANY: usize = 16;
-
-// === impl Shipper ===
+const COMPARED_PIECES: u64 = 64;
+const PARALLEL_READS: usize = 16;
 
 impl Shipper {
-    /// Where the store ends, and the same place in the server's log.
-    pub(super) async fn begin(&mut self, serving: &Serving) -> Result<Run, Error> {
-        self.place = self.place.reopened();
-        let epochs = self.place.epochs().await?;
-        self.place.check_access().await?;
-        self.check_past(serving, &epochs).await?;
-        let known = epochs.get(&serving.reign);
-        if let Some(number) = self.place.last_piece(serving.reign).await? {
-            return Ok(Run { began: known.cloned(), ..self.resume(serving, number).await? });
+    /// Finds the end of the archive, and the same position in the server's WAL or binlog.
+    pub(super) async fn begin(&mut self, primary: &PrimaryInfo) -> Result<EpochRun, Error> {
+        self.history = self.history.reopened();
+        let epochs = self.history.epochs().await?;
+        self.history.check_access().await?;
+        self.check_no_fork(primary, &epochs).await?;
+        let recorded = epochs.get(&primary.reign);
+        if let Some(number) = self.history.last_piece(primary.reign).await? {
+            return Ok(EpochRun { epoch_start: recorded.cloned(), ..self.resume(primary, number).await? });
         }
-        let before = match known {
-            Some(known) => known.follows,
-            None => self.last_before(serving, &epochs).await?,
+        let previous = match recorded {
+            Some(recorded) => recorded.follows,
+            None => self.last_before(primary, &epochs).await?,
         };
-        let stored = match before {
-            Some((reign, number)) => self.place.find_header(reign, number).await?.map(|mut piece| {
-                if let Some(began) = epochs.get(&reign) {
-                    piece.add_ancestors(&began.position);
+        let stored = match previous {
+            Some((epoch, number)) => self.history.find_header(epoch, number).await?.map(|mut piece| {
+                if let Some(record) = epochs.get(&epoch) {
+                    piece.add_ancestors(&record.position);
                 }
                 (piece.reaches, piece.complete)
             }),
             None => None,
         };
-        let complete = stored.as_ref().map_or(serving.asked, |(_, complete)| *complete);
-        // What never counted is not here, and does not stand in the way.
-        let reached = stored.map(|(stored, _)| up_to(&stored, &serving.held));
-        let (data, held, stored) = (self.data.clone(), serving.held.clone(), reached.clone());
-        let begins = blocking(move || Tail::begin(&data, stored.as_ref(), &held).map_err(unreadable)).await?;
-        let began = known.cloned().unwrap_or_else(|| Began {
-            reign: serving.reign,
-            position: serving.held.clone(),
-            at: serving.asked,
-            member: serving.member.clone(),
-            follows: before.filter(|_| begins.after.is_none()),
-            promoted_ms: serving.promotion(serving.reign).map(|promotion| promotion.at_ms),
+        let complete = stored.as_ref().map_or(primary.asked, |(_, complete)| *complete);
+        // Ignores discarded transactions, which this server does not have.
+        let previous_end = stored.map(|(stored, _)| common_prefix(&stored, &primary.held));
+        let (data, position, stored) = (self.data.clone(), primary.held.clone(), previous_end.clone());
+        let start = blocking(move || Tail::begin(&data, stored.as_ref(), &position).map_err(read_error)).await?;
+        let record = recorded.cloned().unwrap_or_else(|| EpochStart {
+            reign: primary.reign,
+            position: primary.held.clone(),
+            at: primary.asked,
+            member: primary.member.clone(),
+            follows: previous.filter(|_| start.after.is_none()),
+            promoted_ms: primary.promotion(primary.reign).map(|promotion| promotion.at_ms),
         });
         // A damaged record is not overwritten. The first piece has a copy.
-        if known.is_none() && !self.place.has_noted(&name::epoch(serving.reign)) {
-            self.place.begin_epoch(&began).await?;
+        if recorded.is_none() && !self.history.is_damaged(&name::epoch(primary.reign)) {
+            self.history.begin_epoch(&record).await?;
         }
-        let complete = if begins.after.is_some() { serving.asked } else { complete };
-        Ok(Run { began: Some(began), reached, ..Run::new(serving.reign, 1, begins.tail, begins.after, complete) })
+        let complete = if start.after.is_some() { primary.asked } else { complete };
+        Ok(EpochRun {
+            epoch_start: Some(record),
+            previous_end,
+            ..EpochRun::new(primary.reign, 1, start.tail, start.after, complete)
+        })
     }
 
-    /// This process was started again, or the last round ended with an error.
-    async fn resume(&self, serving: &Serving, number: u64) -> Result<Run, Error> {
-        let piece = self.place.find_header(serving.reign, number).await?;
+    /// Continues the current epoch after an archiver restart or a failed round.
+    async fn resume(&self, primary: &PrimaryInfo, number: u64) -> Result<EpochRun, Error> {
+        let piece = self.history.find_header(primary.reign, number).await?;
         let last = piece.iter().flat_map(|piece| &piece.extents).rfind(|extent| !extent.file.ends_with(".history")).cloned();
-        let (reached, complete) = piece.map_or((None, serving.asked), |piece| (Some(piece.reaches), piece.complete));
-        let (data, held, end) = (self.data.clone(), serving.held.clone(), last.clone().zip(reached.clone()));
-        let begins = blocking(move || {
-            let resumed = end.ok_or_else(|| Failed::Gone("the end of the archive".to_owned()));
-            match resumed.and_then(|(last, reaches)| Tail::resume(&data, &last, &reaches, &held)) {
+        let (previous_end, complete) = piece.map_or((None, primary.asked), |piece| (Some(piece.reaches), piece.complete));
+        let (data, position, end) = (self.data.clone(), primary.held.clone(), last.clone().zip(previous_end.clone()));
+        let start = blocking(move || {
+            let resumed = end.ok_or_else(|| TailError::Purged("the end of the archive".to_owned()));
+            match resumed.and_then(|(last, archived)| Tail::resume(&data, &last, &archived, &position)) {
                 Ok(tail) => Ok((tail, None)),
-                Err(Failed::Other(error)) => Err(error),
-                Err(Failed::Gone(what)) => {
+                Err(TailError::Other(error)) => Err(error),
+                Err(TailError::Purged(what)) => {
                     tracing::warn!(what, "Cannot continue the WAL or binlog archive: a new base backup is needed");
-                    Tail::begin(&data, None, &held).map(|begins| (begins.tail, begins.after)).map_err(unreadable)
+                    Tail::begin(&data, None, &position).map(|start| (start.tail, start.after)).map_err(read_error)
                 }
             }
         });
-        let (tail, after) = begins.await?;
-        let mut run = Run::new(serving.reign, number + 1, tail, after, complete);
-        (run.last, run.reached) = (last, reached);
-        // Indexes have no holes: else nobody would find what is between.
-        run.loose = self.place.loose(serving.reign).await?;
+        let (tail, after) = start.await?;
+        let mut run = EpochRun::new(primary.reign, number + 1, tail, after, complete);
+        (run.last, run.previous_end) = (last, previous_end);
+        // Indexes must have no gaps, or readers would miss the pieces in between.
+        run.unindexed = self.history.unindexed(primary.reign).await?;
         Ok(run)
     }
 
-    /// The newest piece of older epochs, if what it reaches means the same here.
-    async fn last_before(&self, serving: &Serving, epochs: &BTreeMap<Reign, Began>) -> Result<Option<(Reign, u64)>, Error> {
-        let mut next = epochs.range(..serving.reign).next_back().map(|(_, began)| began);
-        while let Some(began) = next {
-            let Some(number) = self.place.last_piece(began.reign).await? else {
-                next = began.follows.and_then(|(reign, _)| epochs.get(&reign));
+    /// The newest piece of an older epoch whose position denotes the same transactions on this server.
+    async fn last_before(
+        &self,
+        primary: &PrimaryInfo,
+        epochs: &BTreeMap<EpochId, EpochStart>,
+    ) -> Result<Option<(EpochId, u64)>, Error> {
+        let mut next = epochs.range(..primary.reign).next_back().map(|(_, record)| record);
+        while let Some(record) = next {
+            let Some(number) = self.history.last_piece(record.reign).await? else {
+                next = record.follows.and_then(|(epoch, _)| epochs.get(&epoch));
                 continue;
             };
-            if is_told_apart(began, serving) {
-                return Ok(Some((began.reign, number)));
+            if is_unambiguous(record, primary) {
+                return Ok(Some((record.reign, number)));
             }
-            return self.last_common(began.reign, number).await;
+            return self.last_common(record.reign, number).await;
         }
         Ok(None)
     }
 
     /// The newest piece of an epoch whose last transaction this server has, too.
-    async fn last_common(&self, reign: Reign, newest: u64) -> Result<Option<(Reign, u64)>, Error> {
-        let numbers = (1..=newest).rev().take(usize::try_from(COMPARED).unwrap_or(usize::MAX));
-        let headers = stream::iter(numbers).map(|number| self.place.find_header(reign, number)).buffered(MANY);
+    async fn last_common(&self, epoch_id: EpochId, newest: u64) -> Result<Option<(EpochId, u64)>, Error> {
+        let numbers = (1..=newest).rev().take(usize::try_from(COMPARED_PIECES).unwrap_or(usize::MAX));
+        let headers = stream::iter(numbers).map(|number| self.history.find_header(epoch_id, number)).buffered(PARALLEL_READS);
         let pieces: Vec<Option<Piece>> = headers.try_collect().await?;
         let ends: Vec<(u64, (String, Timestamp))> =
             pieces.into_iter().flatten().filter_map(|piece| Some((piece.number, piece.last?))).collect();
-        let (data, among) = (self.data.clone(), ends.iter().map(|(_, last)| last.clone()).collect::<Vec<_>>());
-        let known = blocking(move || known(&data, &among).map_err(unreadable)).await?;
-        let common = ends.iter().zip(known).find(|(_, known)| *known).map(|((number, _), _)| (reign, *number));
+        let (data, candidates) = (self.data.clone(), ends.iter().map(|(_, last)| last.clone()).collect::<Vec<_>>());
+        let found = blocking(move || find_in_binlogs(&data, &candidates).map_err(read_error)).await?;
+        let common = ends.iter().zip(found).find(|(_, found)| *found).map(|((number, _), _)| (epoch_id, *number));
         if common.is_none() {
-            tracing::warn!(epoch = %reign.epoch, "Archived positions may have been reused: a new base backup is needed");
+            tracing::warn!(epoch = %epoch_id.epoch, "Archived positions may have been reused: a new base backup is needed");
         }
         Ok(common)
     }
 }
 
-/// Whether `theirs`, which has the name of `piece`, may be from the previous archiver, which died before it had an answer.
-pub(super) fn may_be_retry(piece: &Piece, theirs: &Piece) -> bool {
-    let begins = |piece: &Piece| piece.extents.first().map(|extent| (extent.file.clone(), extent.offset));
-    let one_line = theirs.reaches.contains(&piece.reaches) || piece.reaches.contains(&theirs.reaches);
+/// Whether `existing`, which has the name of `piece`, may be from a previous archiver that died before it got the reply.
+pub(super) fn may_be_retry(piece: &Piece, existing: &Piece) -> bool {
+    let start = |piece: &Piece| piece.extents.first().map(|extent| (extent.file.clone(), extent.offset));
+    let same_lineage = existing.reaches.contains(&piece.reaches) || piece.reaches.contains(&existing.reaches);
     // The previous archiver may have found nothing new, or the timeline may have changed within one of the two.
-    theirs.starts.is_some() && theirs.starts == piece.starts || one_line && begins(theirs) == begins(piece)
+    existing.previous_end.is_some() && existing.previous_end == piece.previous_end
+        || same_lineage && start(existing) == start(piece)
 }
 
-/// Whether the numbers of an older epoch mean the same here, whatever was between.
-fn is_told_apart(old: &Began, serving: &Serving) -> bool {
-    if old.reign.generation != serving.reign.generation {
+/// Whether the positions of an older epoch cannot have been reused since.
+fn is_unambiguous(old: &EpochStart, primary: &PrimaryInfo) -> bool {
+    if old.reign.generation != primary.reign.generation {
         return false;
     }
-    // Each epoch of PostgreSQL has a timeline.
-    if matches!(serving.held, Position::Postgres(_)) {
+    // On PostgreSQL, each epoch has its own timeline.
+    if matches!(primary.held, Position::Postgres(_)) {
         return true;
     }
-    let between = old.reign.epoch.0 + 1..serving.reign.epoch.0;
-    let others = |epoch: u64| serving.appointed.get(&Epoch(epoch)).is_some_and(|member| *member != old.member);
-    between.is_empty() || (old.member != serving.member && between.into_iter().all(others))
+    let between = old.reign.epoch.0 + 1..primary.reign.epoch.0;
+    let had_other_primary = |epoch: u64| primary.appointed.get(&Epoch(epoch)).is_some_and(|member| *member != old.member);
+    between.is_empty() || (old.member != primary.member && between.into_iter().all(had_other_primary))
 }

@@ -11,10 +11,10 @@ use regent_sys::fs;
 use super::Window;
 use crate::layout::Extent;
 
-/// Between two samples. This is the precision of a recovery target on MariaDB.
+/// The sampling interval. This is the precision of a recovery target on MariaDB.
 const PERIOD: Duration = Duration::from_millis(10);
-/// Windows that wait for a repository that is unreachable. Beyond this number neighbours are merged.
-const WAITING_MAX: usize = 1 << 18;
+/// The most windows that are buffered during a repository outage. Beyond this, adjacent ones are merged.
+const BUFFERED_MAX: usize = 1 << 18;
 
 /// Samples until it is dropped.
 #[derive(Clone, Debug)]
@@ -46,7 +46,7 @@ impl Sampler {
 
     /// The windows of an extent that was just read, with offsets relative to it. Forgets older ones. Blocks.
     pub(crate) fn take(&self, extent: &Extent) -> Vec<Window> {
-        let Some(file) = number(&extent.file) else { return Vec::new() };
+        let Some(file) = file_number(&extent.file) else { return Vec::new() };
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         state.sample();
         state.windows.retain(|other, _| *other >= file);
@@ -60,37 +60,37 @@ impl Sampler {
 
 impl State {
     fn sample(&mut self) {
-        let began = Timestamp::now().as_microsecond();
+        let started = Timestamp::now().as_microsecond();
         let newest = match self.last {
             Some((file, size, after)) => self.follow(file, size, after),
             None => self.newest(),
         };
-        self.last = newest.map(|(file, size)| (file, size, began));
-        if self.windows.values().map(Vec::len).sum::<usize>() > WAITING_MAX {
+        self.last = newest.map(|(file, size)| (file, size, started));
+        if self.windows.values().map(Vec::len).sum::<usize>() > BUFFERED_MAX {
             self.windows.values_mut().for_each(merge_pairs);
         }
     }
 
     fn newest(&self) -> Option<(u64, u64)> {
-        let file = number(fs::read_to_string(self.data.join("binlog.index")).ok()?.lines().next_back()?)?;
+        let file = file_number(fs::read_to_string(self.data.join("binlog.index")).ok()?.lines().next_back()?)?;
         Some((file, self.path(file).metadata().ok()?.len()))
     }
 
     /// Notes what was written since `after`, across rotations. Returns the newest file and its size.
     fn follow(&mut self, mut file: u64, mut size: u64, after: i64) -> Option<(u64, u64)> {
         loop {
-            // Asked first: a file that has a successor gets no more transactions.
+            // Checked first: a file that has a successor gets no more transactions.
             let is_rotated = self.path(file + 1).exists();
-            let now = self.path(file).metadata().ok()?;
+            let meta = self.path(file).metadata().ok()?;
             let (windows, modified) = (self.windows.entry(file).or_default(), self.modified.take());
-            if now.len() > size {
-                windows.push(Window { from: size, to: now.len(), after, before: Timestamp::now().as_microsecond() });
-                self.modified = now.modified().ok();
-            } else if let Some(modified) = modified.filter(|at| now.modified().is_ok_and(|now| now == *at)) {
+            if meta.len() > size {
+                windows.push(Window { from: size, to: meta.len(), after, before: Timestamp::now().as_microsecond() });
+                self.modified = meta.modified().ok();
+            } else if let Some(modified) = modified.filter(|at| meta.modified().is_ok_and(|meta| meta == *at)) {
                 date_last_byte(windows, modified);
             }
             if !is_rotated {
-                return Some((file, now.len()));
+                return Some((file, meta.len()));
             }
             (file, size, self.modified) = (file + 1, 0, None);
         }
@@ -101,7 +101,7 @@ impl State {
     }
 }
 
-/// Once a file rests, its modification time dates its last write more exactly than a sample does.
+/// Once a file stops growing, its modification time dates its last write more exactly than a sample does.
 fn date_last_byte(windows: &mut Vec<Window>, modified: SystemTime) {
     let (Some(last), Ok(modified)) = (windows.last_mut(), Timestamp::try_from(modified)) else { return };
     // A network file system may have another clock.
@@ -117,7 +117,7 @@ fn merge_pairs(windows: &mut Vec<Window>) {
         windows.chunks(2).map(|pair| Window { from: pair[0].from, after: pair[0].after, ..pair[pair.len() - 1] }).collect();
 }
 
-fn number(name: &str) -> Option<u64> {
+fn file_number(name: &str) -> Option<u64> {
     name.rsplit('.').next()?.parse().ok()
 }
 
@@ -137,8 +137,8 @@ mod tests {
         write("binlog.000007", "old, new");
         write("binlog.000008", "next");
         state.sample();
-        let seen = |file| state.windows[&file].iter().map(|window| (window.from, window.to)).collect::<Vec<_>>();
-        assert_eq!((seen(7), seen(8)), (vec![(3, 8)], vec![(0, 4)]));
+        let ranges = |file| state.windows[&file].iter().map(|window| (window.from, window.to)).collect::<Vec<_>>();
+        assert_eq!((ranges(7), ranges(8)), (vec![(3, 8)], vec![(0, 4)]));
         assert!(state.windows.values().flatten().all(|window| (window.after..=window.before).contains(&written)));
     }
 }

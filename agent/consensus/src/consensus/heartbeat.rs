@@ -10,42 +10,38 @@ use tokio::time::Instant;
 
 use super::options::Timings;
 
-/// So many heartbeats after one that was late are sent at the quick rate: a minute, at the usual lease.
-const WARY: u32 = 600;
+/// Heartbeats sent at the fast rate after a late one: a minute with the default lease.
+const FAST_COUNT: u32 = 600;
 
-/// A leader's heartbeats.
 #[derive(Debug)]
 pub(super) struct HeartbeatSchedule {
-    /// Between two while somebody does not answer, or this machine is busy.
-    quick: Duration,
-    /// After the newest message that all have answered.
+    /// The interval while a member does not respond, or this machine is busy.
+    fast: Duration,
+    /// The delay after the newest message that all members acknowledged.
     slow: Duration,
-    sent: Option<Instant>,
-    /// How many more are sent at the quick rate.
-    wary: u32,
+    last_sent: Option<Instant>,
+    /// Remaining heartbeats at the fast rate.
+    fast_left: u32,
 }
-
-// === impl HeartbeatSchedule ===
 
 impl HeartbeatSchedule {
     pub(super) fn new(timings: Timings) -> Self {
-        let quick = Duration::from_millis(timings.heartbeat_ms);
-        // A little more than half of the time between two renewals, and less than makes a follower look at its clock.
-        let slow = (quick * 11 / 4).min(Duration::from_millis(timings.election_min_ms * 11 / 12));
-        Self { quick, slow, sent: None, wary: 0 }
+        let fast = Duration::from_millis(timings.heartbeat_ms);
+        // Slightly more than half the renewal interval, and less than the silence after which a follower starts its ticker.
+        let slow = (fast * 11 / 4).min(Duration::from_millis(timings.election_min_ms * 11 / 12));
+        Self { fast, slow, last_sent: None, fast_left: 0 }
     }
 
-    /// When the next one is due. `heard`: when the newest message was sent that all have answered.
-    pub(super) fn due(&self, now: Instant, heard: Option<Instant>) -> Instant {
-        let earliest = self.sent.map_or(now, |sent| sent + self.quick);
-        heard.filter(|_| self.wary == 0).map_or(earliest, |heard| earliest.max(heard + self.slow))
+    /// When the next heartbeat is due. `acked` is the send time of the newest message that all members acknowledged.
+    pub(super) fn due(&self, now: Instant, acked: Option<Instant>) -> Instant {
+        let earliest = self.last_sent.map_or(now, |sent| sent + self.fast);
+        acked.filter(|_| self.fast_left == 0).map_or(earliest, |acked| earliest.max(acked + self.slow))
     }
 
-    /// One that was `due` is sent.
-    pub(super) fn sent(&mut self, due: Instant, now: Instant) {
-        let late = now.saturating_duration_since(due) > self.quick / 2;
-        self.wary = if late { WARY } else { self.wary.saturating_sub(1) };
-        self.sent = Some(now);
+    pub(super) fn record_sent(&mut self, due: Instant, now: Instant) {
+        let late = now.saturating_duration_since(due) > self.fast / 2;
+        self.fast_left = if late { FAST_COUNT } else { self.fast_left.saturating_sub(1) };
+        self.last_sent = Some(now);
     }
 }
 
@@ -57,33 +53,33 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    fn after_one(at: Instant, late: Duration) -> HeartbeatSchedule {
-        let mut rhythm = HeartbeatSchedule::new(Timings::of(&Settings::default()));
-        rhythm.sent(at - late, at);
-        rhythm
+    fn after_heartbeat(at: Instant, late: Duration) -> HeartbeatSchedule {
+        let mut schedule = HeartbeatSchedule::new(Timings::of(&Settings::default()));
+        schedule.record_sent(at - late, at);
+        schedule
     }
 
     #[test]
-    fn a_round_that_all_have_answered_puts_the_next_heartbeat_off() {
+    fn round_acknowledged_by_all_delays_the_next_heartbeat() {
         let at = Instant::now();
-        let rhythm = after_one(at, MS);
-        assert_eq!(rhythm.due(at, Some(at)), at + 275 * MS);
-        assert_eq!(rhythm.due(at + 230 * MS, Some(at + 225 * MS)), at + 500 * MS);
+        let schedule = after_heartbeat(at, MS);
+        assert_eq!(schedule.due(at, Some(at)), at + 275 * MS);
+        assert_eq!(schedule.due(at + 230 * MS, Some(at + 225 * MS)), at + 500 * MS);
     }
 
     #[test]
-    fn while_somebody_does_not_answer_heartbeats_are_quick() {
+    fn heartbeats_are_fast_while_a_member_does_not_respond() {
         let at = Instant::now();
-        let rhythm = after_one(at, MS);
-        assert_eq!([None, Some(at - 275 * MS)].map(|heard| rhythm.due(at, heard)), [at + 100 * MS; 2]);
+        let schedule = after_heartbeat(at, MS);
+        assert_eq!([None, Some(at - 275 * MS)].map(|acked| schedule.due(at, acked)), [at + 100 * MS; 2]);
     }
 
     #[test]
-    fn a_machine_that_was_late_sends_them_quickly_for_a_while() {
+    fn late_heartbeat_switches_to_the_fast_rate_for_a_while() {
         let at = Instant::now();
-        let mut rhythm = after_one(at, 80 * MS);
-        assert_eq!(rhythm.due(at, Some(at)), at + 100 * MS);
-        (0..WARY).for_each(|_| rhythm.sent(at, at));
-        assert_eq!(rhythm.due(at, Some(at)), at + 275 * MS);
+        let mut schedule = after_heartbeat(at, 80 * MS);
+        assert_eq!(schedule.due(at, Some(at)), at + 100 * MS);
+        (0..FAST_COUNT).for_each(|_| schedule.record_sent(at, at));
+        assert_eq!(schedule.due(at, Some(at)), at + 275 * MS);
     }
 }

@@ -8,17 +8,17 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::SHUTDOWN_MAX;
+use super::SHUTDOWN_TIMEOUT;
 use super::heartbeat::HeartbeatSchedule;
 use super::options::Timings;
-use super::pulse::Pulse;
+use super::timers::RaftTimers;
 use super::watcher::Watcher;
 use crate::peer::Peers;
 use crate::peer::network::Factory;
 use crate::raft::{CurrentRaft, Raft};
 use crate::store::{LogStore, Machine};
 
-const POLL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// What all instances of one member share.
 pub(super) struct Launcher {
@@ -34,28 +34,28 @@ pub(super) struct Runner {
     pub(super) current: CurrentRaft,
     pub(super) watcher: Watcher,
     pub(super) timings: watch::Receiver<Timings>,
-    /// When a leader was heard last.
-    pub(super) heard: watch::Receiver<Instant>,
+    /// When the last message from a leader arrived.
+    pub(super) leader_contact: watch::Receiver<Instant>,
 }
 
 impl Launcher {
     pub(super) async fn start(&self, timings: Timings) -> Result<Raft, String> {
         let config = timings.config(&self.cluster).validate().map_err(|error| error.to_string())?;
         let factory = Factory { peers: Arc::clone(&self.peers), append_timeout: Duration::from_millis(timings.election_max_ms) };
-        let raft = Raft::new(self.peers.own.0, Arc::new(config), factory, self.log.clone(), self.machine.clone()).await;
+        let raft = Raft::new(self.peers.own_id.0, Arc::new(config), factory, self.log.clone(), self.machine.clone()).await;
         raft.map_err(|error| error.to_string())
     }
 
     async fn restart(&self, old: &Raft, timings: Timings) -> Result<Raft, String> {
         old.shutdown().await.map_err(|error| error.to_string())?;
-        // A new instance takes all that it reads for durable. Like every Raft write, this waits as long as the disk does.
+        // A new instance assumes that all it reads is durable. Like every Raft write, this has no timeout.
         self.log.flush().await.map_err(|error| error.to_string())?;
         let released = async {
             while self.machine.has_clones() {
-                sleep(POLL).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(SHUTDOWN_MAX, released).await.map_err(|_| "the state machine did not stop")?;
+        timeout(SHUTDOWN_TIMEOUT, released).await.map_err(|_| "the state machine did not stop")?;
         self.start(timings).await
     }
 }
@@ -65,18 +65,23 @@ impl Runner {
     pub(super) async fn run(mut self, mut timings: Timings) {
         loop {
             let raft = self.current.get();
-            let quiet = Duration::from_millis(timings.election_min_ms);
-            let pulse = Pulse { raft: raft.clone(), rhythm: HeartbeatSchedule::new(timings), quiet, heard: self.heard.clone() };
+            let grace = Duration::from_millis(timings.election_min_ms);
+            let timers = RaftTimers {
+                raft: raft.clone(),
+                schedule: HeartbeatSchedule::new(timings),
+                grace,
+                leader_contact: self.leader_contact.clone(),
+            };
             self.watcher.metrics = raft.metrics();
             tokio::select! {
-                _failed = async { tokio::join!(self.watcher.run(), pulse.run()) } => return,
+                _failed = async { tokio::join!(self.watcher.run(), timers.run()) } => return,
                 Ok(()) = self.timings.changed() => timings = *self.timings.borrow_and_update(),
             }
             tracing::info!(?timings, "Restarting Raft with new timings");
             self.watcher.forget_leader();
             match self.launcher.restart(&raft, timings).await {
                 Ok(raft) => self.current.set(raft),
-                Err(error) => return self.watcher.end(format!("cannot restart Raft with new timings: {error}")),
+                Err(error) => return self.watcher.fail(format!("cannot restart Raft with new timings: {error}")),
             }
         }
     }

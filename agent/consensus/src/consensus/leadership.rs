@@ -6,39 +6,34 @@ use tokio::time::Instant;
 
 use crate::raft::Types;
 
-/// Who leads, as this agent knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leadership {
-    /// The leader.
     pub leader: Option<MemberId>,
     /// The newest Raft term that this agent knows.
     pub term: u64,
-    /// This agent is leader *and* has applied an entry of its own term: what it sees is what all before it agreed on. Stays
-    /// true in a leader that has lost its quorum; see [`Leadership::last_quorum_acked_ms`].
+    /// This agent is the leader *and* has applied an entry of its own term, so it sees all that earlier leaders committed. Stays
+    /// true after a loss of quorum; see [`Leadership::last_quorum_acked_ms`].
     pub is_leader: bool,
-    /// Since when the three fields above are as they are.
+    /// When one of the three fields above last changed.
     pub since: Instant,
-    /// When a majority answered last, if this agent is leader. Its change alone wakes no receiver of the channel.
+    /// On the leader: the last acknowledgement by a majority. A change of this field alone wakes no watcher.
     pub last_quorum_acked: Option<Instant>,
 }
 
-// === impl Leadership ===
-
 impl Leadership {
-    /// Nobody leads, in no term.
     #[must_use]
     pub fn unknown() -> Self {
         Self { leader: None, term: 0, is_leader: false, since: Instant::now(), last_quorum_acked: None }
     }
 
-    /// How long ago a majority answered last, ms; `None` unless this agent is leader and was answered.
+    /// The age of the last acknowledgement by a majority. `None` unless this agent is the leader and has one.
     #[must_use]
     pub fn last_quorum_acked_ms(&self) -> Option<u64> {
         self.last_quorum_acked.map(|at| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
     /// From openraft's metrics and the term of the newest entry applied.
-    pub(crate) fn from(metrics: &openraft::RaftMetrics<Types>, applied_term: u64) -> Self {
+    pub(crate) fn from_metrics(metrics: &openraft::RaftMetrics<Types>, applied_term: u64) -> Self {
         let elected = metrics.vote.committed && metrics.vote.leader_id.voted_for == metrics.id;
         let leads = metrics.state == ServerState::Leader && elected;
         Self {
@@ -50,7 +45,7 @@ impl Leadership {
         }
     }
 
-    /// Takes over `new`. Returns whether receivers are to be woken.
+    /// Applies `new`. Returns whether watchers must be woken.
     pub(crate) fn update(&mut self, new: Self) -> bool {
         self.last_quorum_acked = new.last_quorum_acked;
         let same = (self.leader, self.term, self.is_leader) == (new.leader, new.term, new.is_leader);

@@ -11,21 +11,19 @@ use regent_core::MemberId;
 use super::Consensus;
 use crate::raft::Types;
 
-/// The first membership was not set.
+/// The initial membership was not set.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InitialiseError {
     /// This member has a log or a vote of a cluster with other members.
     #[error("this member belongs to a cluster already: {0}")]
     NotEmpty(String),
-    /// This member is not among those named.
     #[error("{0} is not one of the bootstrap members")]
     NotAMember(MemberId),
-    /// Raft has stopped.
     #[error("initialise: {0}")]
     Stopped(String),
 }
 
-/// A change of membership that was not made, or not known to be.
+/// A membership change that failed, or whose outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     /// Only the leader changes the membership; nothing was changed.
@@ -34,20 +32,15 @@ pub enum MembershipError {
     /// The change is not allowed now.
     #[error("cannot change the membership: {0}")]
     Refused(String),
-    /// It may be made, now or later: look at `metrics().voters` before another.
+    /// It may have been applied, or may be later. Check `metrics().voters` before the next change.
     #[error("outcome of the membership change unknown: {0}")]
     Unknown(String),
 }
 
-// === impl Consensus ===
-
 impl Consensus {
-    /// Sets the first voters, with their addresses: this member must be among them, and all must have been admitted. Exactly once in the life of a cluster: the caller holds the record that
-    /// says so, outside the members. Calling it again on the same member with the same members does nothing.
-    ///
-    /// # Errors
-    ///
-    /// See [`InitialiseError`].
+    /// Sets the initial voters and their addresses. They must include this member, and all must have been admitted. This must
+    /// happen exactly once per cluster, which the caller records outside the members. Repeating the call on the same member with
+    /// the same voters does nothing.
     pub async fn initialise(&self, members: BTreeMap<MemberId, String>) -> Result<(), InitialiseError> {
         if members.contains_key(&self.id()) {
             // Durable before the first vote for itself.
@@ -66,45 +59,29 @@ impl Consensus {
     }
 
     /// Lets a new member receive the log. It does not vote yet.
-    ///
-    /// # Errors
-    ///
-    /// See [`MembershipError`].
     pub async fn add_learner(&self, id: MemberId, address: &str, timeout: Duration) -> Result<(), MembershipError> {
-        self.peers().move_to(id, address);
+        self.peers().set_address(id, address);
         let change = ChangeMembers::AddNodes(BTreeMap::from([(id.0, BasicNode::new(address))]));
         self.change(change, true, timeout).await
     }
 
-    /// Gives a learner a vote.
-    ///
-    /// # Errors
-    ///
-    /// See [`MembershipError`]; it must have been added as a learner.
+    /// Gives a vote to a member that was added as a learner.
     pub async fn promote_voter(&self, id: MemberId, timeout: Duration) -> Result<(), MembershipError> {
         self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id.0])), true, timeout).await
     }
 
-    /// Removes a voter or learner. A leader may remove itself; it steps down then. The removed member is not told: stop it.
-    ///
-    /// # Errors
-    ///
-    /// See [`MembershipError`].
+    /// Removes a voter or learner. A leader that removes itself steps down. The removed member is not notified: stop it.
     pub async fn remove(&self, id: MemberId, timeout: Duration) -> Result<(), MembershipError> {
         let view = self.metrics();
-        let gone = BTreeSet::from([id.0]);
+        let ids = BTreeSet::from([id.0]);
         if view.voters.contains(&id) {
-            self.change(ChangeMembers::RemoveVoters(gone), false, timeout).await
+            self.change(ChangeMembers::RemoveVoters(ids), false, timeout).await
         } else {
-            self.change(ChangeMembers::RemoveNodes(gone), false, timeout).await
+            self.change(ChangeMembers::RemoveNodes(ids), false, timeout).await
         }
     }
 
     /// Gives the vote of `old`, whose log is lost, to the learner `new`, in one change.
-    ///
-    /// # Errors
-    ///
-    /// See [`MembershipError`].
     pub async fn replace_voter(&self, old: MemberId, new: MemberId, timeout: Duration) -> Result<(), MembershipError> {
         let mut voters: BTreeSet<u64> = self.metrics().voters.iter().map(|id| id.0).collect();
         if !voters.remove(&old.0) {
@@ -114,14 +91,10 @@ impl Consensus {
         self.change(ChangeMembers::ReplaceAllVoters(voters), false, timeout).await
     }
 
-    /// Finishes a change that a leader left half done: the voters become those that it wanted.
-    ///
-    /// # Errors
-    ///
-    /// See [`MembershipError`].
-    pub async fn settle(&self, timeout: Duration) -> Result<(), MembershipError> {
-        let wanted = self.wanted_voters();
-        self.change(ChangeMembers::ReplaceAllVoters(wanted), true, timeout).await
+    /// Completes a joint membership that a leader left behind, by switching to its target voters.
+    pub async fn finish_joint(&self, timeout: Duration) -> Result<(), MembershipError> {
+        let voters = self.target_voters();
+        self.change(ChangeMembers::ReplaceAllVoters(voters), true, timeout).await
     }
 
     async fn change(
@@ -131,8 +104,8 @@ impl Consensus {
         timeout: Duration,
     ) -> Result<(), MembershipError> {
         let work = async {
-            // openraft may tell two callers "done" and leave a joint membership behind.
-            let _one = self.membership_lock().lock().await;
+            // With concurrent changes, openraft may report success for both and leave a joint membership.
+            let _guard = self.membership_lock().lock().await;
             outcome(self.raft().change_membership(change, retain).await)
         };
         match tokio::time::timeout(timeout, work).await {
@@ -142,9 +115,9 @@ impl Consensus {
     }
 }
 
-type Written = Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>>;
+type WriteResult = Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>>;
 
-fn outcome(result: Written) -> Result<(), MembershipError> {
+fn outcome(result: WriteResult) -> Result<(), MembershipError> {
     match result {
         Ok(_) => Ok(()),
         Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {

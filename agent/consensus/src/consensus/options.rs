@@ -12,48 +12,43 @@ use regent_core::{MemberId, Settings};
 use crate::peer::PeerHandler;
 use crate::tls::Tls;
 
-/// Entries after which a snapshot is made. The state is some 10 KiB, the log is a few entries in a failover.
+/// Log entries between snapshots. The state is about 10 KiB, and a failover adds a few entries.
 const SNAPSHOT_EVERY: u64 = 500;
 
 /// Entries kept before a snapshot, so that a member that was away for a while needs no snapshot.
 const KEEP_ENTRIES: u64 = 200;
 
-/// How to take part.
 pub struct Options {
-    /// This member.
     pub id: MemberId,
-    /// The cluster has bound the id to this member's Raft directory, or it was taken in before. Else it answers nothing of
-    /// Raft until [`Consensus::admit`](crate::Consensus::admit).
+    /// The cluster has bound the ID to this Raft directory, or the member was admitted earlier. Otherwise it rejects Raft
+    /// messages until [`Consensus::admit`](crate::Consensus::admit).
     pub admitted: bool,
     /// Name of the cluster; the certificate must name the same.
     pub cluster: String,
-    /// The member's Raft directory; made if it does not exist.
+    /// Created if it does not exist.
     pub raft_dir: PathBuf,
-    /// `host:port` of the other members, as far as the settings know them. What the replicated state says of a member wins.
+    /// The configured `host:port` of the other members. Addresses in the replicated state take precedence.
     pub peers: BTreeMap<MemberId, String>,
-    /// Timings of Raft.
     pub timings: Timings,
-    /// The member's certificate.
     pub tls: Tls,
     /// Where to listen for other members.
     pub listen: SocketAddr,
-    /// Answers their calls.
+    /// Handles requests from other members.
     pub handler: Arc<dyn PeerHandler>,
 }
 
 /// Timings of Raft, milliseconds. [`Consensus::set_timings`](crate::Consensus::set_timings) changes them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timings {
-    /// Between two heartbeats of a leader while somebody does not answer, or its machine is busy. Twice this is the time for an answer.
+    /// The heartbeat interval while a member does not respond, or the leader's machine is busy. The reply timeout is twice this.
     pub heartbeat_ms: u64,
-    /// Shortest election time-out.
+    /// The minimum election timeout.
     pub election_min_ms: u64,
-    /// Longest election time-out, and the time for which a follower refuses votes after a heartbeat. A new leader is elected
-    /// at most twice this after the old one's last heartbeat, if no vote splits.
+    /// The maximum election timeout, and how long a follower refuses votes after a heartbeat. Without a split vote, a new leader
+    /// is elected at most twice this long after the old one's last heartbeat.
     pub election_max_ms: u64,
 }
 
-/// Timings that cannot work.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "heartbeat {} ms, election {} to {} ms: need 2 x heartbeat < election minimum < election maximum, and a heartbeat of at \
@@ -62,10 +57,7 @@ pub struct Timings {
 )]
 pub struct UnsafeTimings(pub Timings);
 
-// === impl Timings ===
-
 impl Timings {
-    /// The timings that belong to the settings of a cluster.
     #[must_use]
     pub fn of(settings: &Settings) -> Self {
         Self {
@@ -75,7 +67,7 @@ impl Timings {
         }
     }
 
-    /// All members hear a live leader within this time.
+    /// A live leader reaches all members within this time.
     pub(super) fn silence_max(self) -> Duration {
         Duration::from_millis(self.election_max_ms + self.heartbeat_ms)
     }
@@ -85,11 +77,11 @@ impl Timings {
         if ordered && self.heartbeat_ms >= 5 { Ok(()) } else { Err(UnsafeTimings(self)) }
     }
 
-    /// openraft's settings. What differs from its defaults has its reason here.
+    /// openraft's configuration, with the reason for each non-default value.
     pub(crate) fn config(self, cluster: &str) -> Config {
         Config {
             cluster_name: cluster.to_owned(),
-            // Only the deadline of a heartbeat: `Pulse` sends them. An answer that is later renews no lease, and costs the connection.
+            // Only the timeout of a heartbeat: `RaftTimers` sends them. A later reply renews no lease, and drops the connection.
             heartbeat_interval: 2 * self.heartbeat_ms,
             election_timeout_min: self.election_min_ms,
             election_timeout_max: self.election_max_ms,
@@ -97,12 +89,12 @@ impl Timings {
             heartbeat_min_interval: Some(0),
             // A member that was cut off must not raise the term when it comes back.
             enable_pre_vote: Some(true),
-            // A leader that restarts has forgotten its grants: it must be elected again.
+            // A restarted leader has forgotten the leases that it granted, so it must be elected again.
             enable_leader_restore: Some(false),
-            // A leader without quorum falls silent for a while, so that a follower that still hears it can vote for another;
-            // at least one lease (the longest election time-out) and one election.
+            // A leader without quorum pauses its heartbeats, so that a follower that it still reaches can vote for another. The
+            // pause covers at least one leader lease (the maximum election timeout) and one election.
             quorum_loss_probe_interval: Some(5 * self.election_max_ms / 2),
-            // A log that went back is another log: refuse.
+            // A log that has lost entries is treated as a different log, and rejected.
             allow_log_reversion: Some(false),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
             max_in_snapshot_log_to_keep: KEEP_ENTRIES,
@@ -110,7 +102,7 @@ impl Timings {
             install_snapshot_timeout: (5 * self.election_max_ms).max(2000),
             // A peer that comes back is found again within one election time-out.
             backoff: format!("{0}ms {1}ms ...{2}ms", self.heartbeat_ms, 2 * self.heartbeat_ms, self.election_max_ms),
-            // Times of entries, for statistics that nobody reads.
+            // Disables unused per-entry timing statistics.
             log_stage_capacity: Some(1),
             ..Config::default()
         }

@@ -14,19 +14,18 @@ use super::leadership::Leadership;
 use crate::peer::{CallError, Peers};
 use crate::raft::CurrentRaft;
 
-/// Longest wait for news of a leader before one is asked again.
+/// The longest wait for a leadership change before a retry.
 const LEADER_POLL: Duration = Duration::from_millis(20);
 
 /// A proposal whose result is not known to be applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// This agent does not lead; nothing was proposed.
     #[error("this member is not the Raft leader{}", .0.map(|leader| format!(", {leader} is")).unwrap_or_default())]
     NotLeader(Option<MemberId>),
     /// It may have been applied, may be later, or never: read the state after the next leader's first entry.
     #[error("outcome unknown: {0}")]
     Unknown(String),
-    /// It was not taken, and never will be.
+    /// It was not accepted, and will never be applied.
     #[error("refused: {0}")]
     Refused(String),
     /// No leader could be reached in time; nothing was proposed.
@@ -34,22 +33,19 @@ pub enum ProposeError {
     Timeout(Duration),
 }
 
-/// Makes proposals.
 #[derive(Clone)]
 pub(crate) struct Proposer {
-    pub(crate) own: MemberId,
+    pub(crate) own_id: MemberId,
     pub(crate) raft: CurrentRaft,
     pub(crate) peers: Arc<Peers>,
     pub(crate) leadership: watch::Receiver<Leadership>,
 }
 
-// === impl Proposer ===
-
 impl Proposer {
-    /// Proposes here, and nowhere else.
+    /// Never forwards the proposal.
     pub(crate) async fn local(&self, command: Command, timeout: Duration) -> Result<Applied, ProposeError> {
         check_encoding(&command)?;
-        let unknown = |why: &dyn std::fmt::Display| ProposeError::Unknown(why.to_string());
+        let unknown = |reason: &dyn std::fmt::Display| ProposeError::Unknown(reason.to_string());
         match tokio::time::timeout(timeout, self.raft.get().client_write(command)).await {
             Ok(Ok(response)) => Ok(response.data),
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to)))) => {
@@ -62,9 +58,8 @@ impl Proposer {
         }
     }
 
-    /// Proposes at the leader, whoever it is. What was certainly not proposed is tried again until the deadline; what may
-    /// have been is not.
-    pub(crate) async fn anywhere(&self, command: Command, timeout: Duration) -> Result<Applied, ProposeError> {
+    /// Proposes to the current leader. Retries until the deadline, but only if the command was definitely not proposed.
+    pub(crate) async fn via_leader(&self, command: Command, timeout: Duration) -> Result<Applied, ProposeError> {
         check_encoding(&command)?;
         let deadline = Instant::now() + timeout;
         let mut leadership = self.leadership.clone();
@@ -75,7 +70,7 @@ impl Proposer {
             }
             let leader = leadership.borrow_and_update().leader;
             let result = match leader {
-                Some(leader) if leader == self.own => self.local(command.clone(), left).await,
+                Some(leader) if leader == self.own_id => self.local(command.clone(), left).await,
                 Some(leader) => self.remote(leader, &command, left).await,
                 None => Err(ProposeError::NotLeader(None)),
             };
@@ -86,7 +81,7 @@ impl Proposer {
                         return Err(ProposeError::Refused("this member has stopped".to_owned()));
                     }
                 }
-                done => return done,
+                outcome => return outcome,
             }
         }
     }
@@ -95,11 +90,11 @@ impl Proposer {
         let reply = self.peers.call(leader, &PeerRequest::Propose(command.clone()), timeout).await;
         match reply {
             Ok(PeerReply::Applied(applied)) => Ok(applied),
-            // What the leader could not finish may still be in its log.
+            // A proposal that failed on the leader may still be in its log.
             Ok(PeerReply::Failed(reason)) => Err(ProposeError::Unknown(reason)),
             Ok(other) => Err(ProposeError::Unknown(format!("{leader} answered {other:?} to a proposal"))),
             Err(error) if error.outcome_unknown() => Err(ProposeError::Unknown(error.to_string())),
-            // It may be busy or starting: ask again.
+            // The leader may be busy or starting, so retry.
             Err(CallError::Refused { .. } | CallError::Unreachable { .. } | CallError::NotLeader(_)) => {
                 Err(ProposeError::NotLeader(None))
             }
@@ -107,8 +102,7 @@ impl Proposer {
         }
     }
 
-    /// Answers a proposal of another agent.
-    pub(crate) async fn answer(&self, command: Command, timeout: Duration) -> PeerReply {
+    pub(crate) async fn handle_forwarded(&self, command: Command, timeout: Duration) -> PeerReply {
         match self.local(command, timeout).await {
             Ok(applied) => PeerReply::Applied(applied),
             Err(ProposeError::NotLeader(leader)) => PeerReply::NotLeader(leader),
@@ -117,7 +111,7 @@ impl Proposer {
     }
 }
 
-/// A command that cannot be read back would stop every member that has it in its log: JSON has no infinite numbers.
+/// An undecodable command would stop every member that has it in its log. JSON cannot represent NaN or infinity.
 fn check_encoding(command: &Command) -> Result<(), ProposeError> {
     let refused = |error: serde_json::Error| ProposeError::Refused(format!("the command cannot be stored: {error}"));
     let bytes = serde_json::to_vec(command).map_err(refused)?;
@@ -129,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_that_cannot_be_read_back_is_refused() {
+    fn undecodable_command_is_refused() {
         let serving = |ms| Command::Serving {
             member: MemberId(1),
             epoch: regent_core::Epoch(1),

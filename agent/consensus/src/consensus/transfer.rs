@@ -1,8 +1,8 @@
-//! Hands the leadership to another member.
+//! Raft leadership transfer.
 //!
-//! From then on openraft's leader takes no proposals and sends no heartbeats, and would stay so if nobody took over: the others
-//! would elect one of them in their own time, later than the primary's lease allows if their logs are behind. It must step down
-//! and stand for election itself.
+//! During a transfer, openraft's leader accepts no proposals and sends no heartbeats, and it stays so if the target never takes
+//! over. If the other members' logs are behind, their election would take longer than the primary's lease allows. So the old
+//! leader must step down and start an election itself.
 
 use std::time::Duration;
 
@@ -14,15 +14,13 @@ use regent_core::MemberId;
 use super::{Consensus, MembershipError};
 use crate::raft::{LogId, Raft, Vote};
 
-// === impl Consensus ===
-
 impl Consensus {
-    /// Hands the leadership to `to`, and waits until this agent sees it lead.
+    /// Transfers the leadership to `to`, and waits until this agent sees it as the leader.
     ///
     /// # Errors
     ///
-    /// This agent does not lead, `to` does not vote, or it did not take over in time. There is an election then, in which this
-    /// agent stands.
+    /// This agent is not the leader, `to` is not a voter, or it did not take over in time. In the last case, this agent starts an
+    /// election.
     pub async fn transfer_leadership(&self, to: MemberId, timeout: Duration) -> Result<(), MembershipError> {
         let view = self.metrics();
         if view.state != "leader" {
@@ -34,32 +32,32 @@ impl Consensus {
         let mut leadership = self.leadership();
         let stopped = |error: String| MembershipError::Unknown(error);
         self.raft().trigger().transfer_leader(to.0).await.map_err(|error| stopped(error.to_string()))?;
-        // A task of its own: whoever asked may not wait so long.
-        tokio::spawn(take_back(self.raft(), view.term, to, self.timings().silence_max()));
-        let seen = tokio::time::timeout(timeout, leadership.wait_for(|leadership| leadership.leader == Some(to))).await;
+        // A separate task, because the caller may stop waiting earlier.
+        tokio::spawn(abort_transfer(self.raft(), view.term, to, self.timings().silence_max()));
+        let waited = tokio::time::timeout(timeout, leadership.wait_for(|leadership| leadership.leader == Some(to))).await;
         let unknown = || MembershipError::Unknown(format!("{to} did not become Raft leader within {} ms", timeout.as_millis()));
-        seen.map_err(|_| unknown())?.map(drop).map_err(|error| stopped(error.to_string()))
+        waited.map_err(|_| unknown())?.map(drop).map_err(|error| stopped(error.to_string()))
     }
 }
 
-/// Ends a leadership that nobody took over `within` this time, and stands for election.
-async fn take_back(raft: Raft, term: u64, to: MemberId, within: Duration) {
-    tokio::time::sleep(within).await;
-    // Copied at once: openraft waits for this lock.
+/// Steps down and starts an election if the transfer has not completed after `delay`.
+async fn abort_transfer(raft: Raft, term: u64, to: MemberId, delay: Duration) {
+    tokio::time::sleep(delay).await;
+    // Cloned to release the lock, which openraft waits for.
     let metrics = raft.metrics().borrow_watched().clone();
     if metrics.state != ServerState::Leader || metrics.current_term != term {
         return;
     }
     tracing::info!(%to, term, "No member took over the Raft leadership: starting an election");
-    // As if `to` had asked for the vote that it was to ask for. A vote given in vain harms nobody, and if `to` leads by now,
-    // this changes nothing.
-    let asked = VoteRequest {
+    // Simulates the vote request that `to` should have sent. An unused vote is harmless, and if `to` is the leader by now,
+    // nothing changes.
+    let request = VoteRequest {
         vote: Vote::new(term + 1, to.0),
         last_log_id: Some(LogId::new_term_index(term + 1, 0)),
         leadership_transfer: true,
     };
-    if raft.vote(asked).await.is_ok() {
-        // Whoever still hears another leader refuses. An error says that Raft has ended.
-        let _ended = raft.trigger().elect(true).await;
+    if raft.vote(request).await.is_ok() {
+        // Members that are in contact with another leader refuse their vote. An error means that Raft has stopped.
+        let _stopped = raft.trigger().elect(true).await;
     }
 }

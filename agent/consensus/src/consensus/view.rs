@@ -12,9 +12,7 @@ use crate::store::disk::DiskTimes;
 /// Raft as one member sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RaftView {
-    /// The newest term.
     pub term: u64,
-    /// The leader, if one is known.
     pub leader: Option<MemberId>,
     /// `leader`, `follower`, `candidate`, `learner` or `shutdown`.
     pub state: &'static str,
@@ -28,15 +26,14 @@ pub struct RaftView {
     pub snapshot: u64,
     /// Index of the newest entry that was removed from the log.
     pub purged: u64,
-    /// Who votes.
     pub voters: Vec<MemberId>,
-    /// Who receives the log but does not vote yet.
+    /// Members that receive the log but do not vote yet.
     pub learners: Vec<MemberId>,
-    /// A change of who votes is half done.
+    /// A change of voters is in progress (joint consensus).
     pub joint: bool,
-    /// Age of the last answer of a majority, ms; of a leader only.
+    /// The age of the last acknowledgement by a majority. Only set on the leader.
     pub last_quorum_acked_ms: Option<u64>,
-    /// The others, as a leader sees them; empty else.
+    /// The other members. Empty except on the leader.
     pub peers: BTreeMap<MemberId, PeerRaftView>,
     /// Duration of the last write to disk, microseconds.
     pub fsync_last_us: u64,
@@ -53,11 +50,9 @@ pub struct RaftView {
 pub struct PeerRaftView {
     /// Index up to which its log is known to equal the leader's.
     pub matched: u64,
-    /// Age of its last answer, ms.
+    /// The age of its last acknowledgement.
     pub last_ack_ms: Option<u64>,
 }
-
-// === impl RaftView ===
 
 impl RaftView {
     pub(crate) fn new(metrics: &RaftMetrics<Types>, disk: &DiskTimes) -> Self {

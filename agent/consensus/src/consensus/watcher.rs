@@ -1,4 +1,4 @@
-//! The task that turns openraft's metrics into what the agent watches.
+//! Derives the agent's leadership and failure channels from openraft's metrics.
 
 use std::sync::Arc;
 
@@ -10,37 +10,35 @@ use super::leadership::Leadership;
 use crate::identity::RaftDir;
 use crate::peer::Peers;
 use crate::raft::Metrics;
-use crate::store::Agreed;
+use crate::store::AppliedState;
 
-/// Runs until Raft ends. Wakes on each change, never by time.
+/// Runs until Raft stops. It wakes on changes and uses no timer.
 pub(super) struct Watcher {
-    pub(super) own: MemberId,
+    pub(super) own_id: MemberId,
     pub(super) dir: Arc<tokio::sync::Mutex<RaftDir>>,
     pub(super) metrics: Metrics,
-    pub(super) agreed: watch::Receiver<Agreed>,
-    pub(super) disk: watch::Receiver<Option<String>>,
+    pub(super) applied: watch::Receiver<AppliedState>,
+    pub(super) disk_failure: watch::Receiver<Option<String>>,
     pub(super) peers: Arc<Peers>,
     pub(super) leadership: watch::Sender<Leadership>,
     pub(super) failure: watch::Sender<Option<String>>,
 }
 
-// === impl Watcher ===
-
 impl Watcher {
     pub(super) async fn run(&mut self) {
         loop {
-            if let Some(reason) = self.look().await {
-                self.end(reason);
+            if let Some(reason) = self.publish().await {
+                self.fail(reason);
                 return;
             }
-            let gone = tokio::select! {
+            let is_closed = tokio::select! {
                 changed = self.metrics.changed() => changed.is_err(),
-                changed = self.agreed.changed() => changed.is_err(),
+                changed = self.applied.changed() => changed.is_err(),
                 // Its sender lives as long as the disk's thread.
-                changed = self.disk.changed() => changed.is_err(),
+                changed = self.disk_failure.changed() => changed.is_err(),
             };
-            if gone && self.look().await.is_none() {
-                self.end("a Raft task exited unexpectedly".to_owned());
+            if is_closed && self.publish().await.is_none() {
+                self.fail("a Raft task exited unexpectedly".to_owned());
                 return;
             }
         }
@@ -52,33 +50,33 @@ impl Watcher {
         });
     }
 
-    /// Nobody leads from here on, and why.
-    pub(super) fn end(&self, reason: String) {
+    /// Clears the leader and publishes the failure.
+    pub(super) fn fail(&self, reason: String) {
         self.forget_leader();
-        tracing::error!(member = %self.own, reason, "Raft ended");
+        tracing::error!(member = %self.own_id, reason, "Raft ended");
         self.failure.send_replace(Some(reason));
     }
 
-    /// Publishes what there is. Returns why Raft has failed, if it has.
-    async fn look(&mut self) -> Option<String> {
-        if let Some(reason) = self.disk.borrow_and_update().clone() {
+    /// Publishes the current state. Returns the reason if Raft has failed.
+    async fn publish(&mut self) -> Option<String> {
+        if let Some(reason) = self.disk_failure.borrow_and_update().clone() {
             return Some(reason);
         }
-        // Copied at once: openraft waits for this lock.
+        // Cloned to release the lock, which openraft waits for.
         let metrics = self.metrics.borrow_and_update().clone();
         if let Err(error) = &metrics.running_state {
             return Some(format!("Raft stopped: {error}"));
         }
-        let agreed = self.agreed.borrow_and_update().clone();
-        for (id, info) in agreed.state.members.iter().filter(|(id, _)| **id != self.own) {
-            self.peers.move_to(*id, &info.peer_address);
+        let applied = self.applied.borrow_and_update().clone();
+        for (id, info) in applied.state.members.iter().filter(|(id, _)| **id != self.own_id) {
+            self.peers.set_address(*id, &info.peer_address);
         }
-        if let Some(created) = &agreed.state.created
+        if let Some(created) = &applied.state.created
             && let Err(error) = self.dir.lock().await.learn_cluster(&created.cluster_id).await
         {
             return Some(error.to_string());
         }
-        let new = Leadership::from(&metrics, agreed.term);
+        let new = Leadership::from_metrics(&metrics, applied.term);
         self.leadership.send_if_modified(|leadership| leadership.update(new));
         None
     }

@@ -1,5 +1,5 @@
-//! One connection to a peer. It speaks HTTP only for the time of an exchange: the buffers and queues for that are several times what TLS
-//! keeps, and a leader has three connections to each member.
+//! One connection to a peer. Its HTTP state exists only during an exchange, because the HTTP buffers and queues take several
+//! times the memory of TLS, and a leader has three connections to each member.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -13,98 +13,97 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 
-/// Nothing is under way on it.
+/// A connection with no request in flight.
 pub(super) struct Connection<S> {
     stream: S,
-    /// Told of its end.
-    ended: Arc<Notify>,
+    /// Notified when the connection closes.
+    on_close: Arc<Notify>,
 }
 
-/// One that waits for its next exchange, and ends when the peer says anything meanwhile, or when this is dropped.
+/// A pooled connection. It closes when dropped, or if the peer sends anything.
 pub(super) struct Idle<S> {
-    wanted: oneshot::Sender<()>,
-    watch: JoinHandle<Option<Connection<S>>>,
+    wake: oneshot::Sender<()>,
+    task: JoinHandle<Option<Connection<S>>>,
 }
 
-/// An answer, whatever it says.
-pub(crate) struct Answer {
+/// A response with any status.
+pub(crate) struct HttpReply {
     pub(crate) status: StatusCode,
     pub(crate) body: Bytes,
 }
 
-/// Why there is none.
 #[derive(Debug)]
-pub(super) enum Failed {
-    /// The peer has certainly not heard the request.
+pub(super) enum SendError {
+    /// The peer has definitely not received the request.
     NotSent(String),
     Sent(String),
 }
 
-// === impl Connection ===
-
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Connection<S> {
-    pub(super) fn new(stream: S, ended: Arc<Notify>) -> Self {
-        Self { stream, ended }
+    pub(super) fn new(stream: S, on_close: Arc<Notify>) -> Self {
+        Self { stream, on_close }
     }
 
-    /// The answer, of at most `max` bytes, and the connection if it can carry another exchange. The caller has the deadline.
-    pub(super) async fn exchange(mut self, request: Request<Full<Bytes>>, max: usize) -> Result<(Answer, Option<Self>), Failed> {
-        let begun = http1::handshake(TokioIo::new(&mut self.stream)).await;
-        // It outlives `http`, which would close the stream without it.
-        let (mut sender, http) = begun.map_err(|error| Failed::NotSent(error.to_string()))?;
-        let mut asked = pin!(ask(&mut sender, request, max));
-        let answer = tokio::select! {
+    /// Returns a reply of at most `max` bytes, and the connection if it is reusable. The caller enforces the deadline.
+    pub(super) async fn exchange(
+        mut self,
+        request: Request<Full<Bytes>>,
+        max: usize,
+    ) -> Result<(HttpReply, Option<Self>), SendError> {
+        let handshake = http1::handshake(TokioIo::new(&mut self.stream)).await;
+        // `sender` must outlive `http`, which would otherwise close the stream.
+        let (mut sender, http) = handshake.map_err(|error| SendError::NotSent(error.to_string()))?;
+        let mut pending = pin!(send(&mut sender, request, max));
+        let reply = tokio::select! {
             biased;
             _closed = http => None,
-            answer = &mut asked => Some(answer?),
+            reply = &mut pending => Some(reply?),
         };
-        let Some(answer) = answer else { return Ok((asked.await?, None)) };
-        // A refusal may have come before the end of the request was sent.
-        let is_whole = answer.status == StatusCode::OK;
-        Ok((answer, is_whole.then_some(self)))
+        let Some(reply) = reply else { return Ok((pending.await?, None)) };
+        // An error response may arrive before the whole request is sent.
+        let is_reusable = reply.status == StatusCode::OK;
+        Ok((reply, is_reusable.then_some(self)))
     }
 
-    pub(super) fn rest(mut self) -> Idle<S> {
-        let (wanted, is_wanted) = oneshot::channel();
-        let watch = tokio::spawn(async move {
+    pub(super) fn into_idle(mut self) -> Idle<S> {
+        let (wake, woken) = oneshot::channel();
+        let task = tokio::spawn(async move {
             tokio::select! {
                 biased;
                 _closed = self.stream.read_u8() => None,
-                _or_dropped = is_wanted => Some(self),
+                _woken_or_dropped = woken => Some(self),
             }
         });
-        Idle { wanted, watch }
+        Idle { wake, task }
     }
 }
 
 impl<S> Drop for Connection<S> {
     fn drop(&mut self) {
-        self.ended.notify_one();
+        self.on_close.notify_one();
     }
 }
 
-// === impl Idle ===
-
 impl<S> Idle<S> {
     pub(super) fn is_closed(&self) -> bool {
-        self.wanted.is_closed()
+        self.wake.is_closed()
     }
 
     /// `None`: the peer has closed it.
     pub(super) async fn wake(self) -> Option<Connection<S>> {
-        self.wanted.send(()).ok()?;
-        self.watch.await.ok()?
+        self.wake.send(()).ok()?;
+        self.task.await.ok()?
     }
 }
 
-async fn ask(sender: &mut SendRequest<Full<Bytes>>, request: Request<Full<Bytes>>, max: usize) -> Result<Answer, Failed> {
+async fn send(sender: &mut SendRequest<Full<Bytes>>, request: Request<Full<Bytes>>, max: usize) -> Result<HttpReply, SendError> {
     let response = sender.try_send_request(request).await.map_err(|error| match error.message() {
-        Some(_) => Failed::NotSent(error.into_error().to_string()),
-        None => Failed::Sent(error.into_error().to_string()),
+        Some(_) => SendError::NotSent(error.into_error().to_string()),
+        None => SendError::Sent(error.into_error().to_string()),
     })?;
     let status = response.status();
-    let body = Limited::new(response.into_body(), max).collect().await.map_err(|error| Failed::Sent(error.to_string()))?;
-    Ok(Answer { status, body: body.to_bytes() })
+    let body = Limited::new(response.into_body(), max).collect().await.map_err(|error| SendError::Sent(error.to_string()))?;
+    Ok(HttpReply { status, body: body.to_bytes() })
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The connections of one class to one peer.
+//! The connection pool for one traffic class and one peer.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,23 +18,22 @@ use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::connection::{Answer, Connection, Failed, Idle};
+use super::connection::{Connection, HttpReply, Idle, SendError};
 use super::socket;
 use super::{AddressBook, CallError, Class, TIMEOUT_HEADER};
 use crate::tls::{PeerName, Tls};
 
-/// Exchanges under way at once; the next waits, within its deadline.
-const PARALLEL: usize = 16;
+/// Further exchanges wait, within their deadline.
+const IN_FLIGHT_MAX: usize = 16;
 
 /// Connections kept for the next exchange.
 const IDLE_MAX: usize = 2;
 
-/// Bytes of a long body that are read at once.
+/// The read buffer for a streamed body, in bytes.
 const STREAM_BUFFER: usize = 64 << 10;
 
 type Stream = Box<TlsStream<TcpStream>>;
 
-/// The connections of one class to one peer.
 pub(crate) struct Link {
     to: MemberId,
     class: Class,
@@ -43,11 +42,9 @@ pub(crate) struct Link {
     dead_after: Duration,
     idle: Mutex<Vec<Idle<Stream>>>,
     slots: Semaphore,
-    /// Told of the end of each connection.
-    ended: Arc<Notify>,
+    /// Notified whenever a connection closes.
+    on_close: Arc<Notify>,
 }
-
-// === impl Link ===
 
 impl Link {
     pub(super) fn new(
@@ -56,28 +53,28 @@ impl Link {
         tls: Tls,
         book: Arc<AddressBook>,
         dead_after: Duration,
-        ended: Arc<Notify>,
+        on_close: Arc<Notify>,
     ) -> Self {
-        Self { to, class, tls, book, dead_after, idle: Mutex::default(), slots: Semaphore::new(PARALLEL), ended }
+        Self { to, class, tls, book, dead_after, idle: Mutex::default(), slots: Semaphore::new(IN_FLIGHT_MAX), on_close }
     }
 
-    /// Sends a body and waits for the answer, at most until `timeout` has passed.
-    pub(crate) async fn exchange(&self, path: &str, body: Bytes, timeout: Duration) -> Result<Answer, CallError> {
+    /// Posts `body` and waits at most `timeout` for the reply.
+    pub(crate) async fn exchange(&self, path: &str, body: Bytes, timeout: Duration) -> Result<HttpReply, CallError> {
         let deadline = Instant::now() + timeout;
         let sent = AtomicBool::new(false);
-        let had_kept = !self.idle().is_empty();
+        let had_idle = !self.idle().is_empty();
         let outcome = timeout_at(deadline, self.try_exchange(path, body, deadline, &sent)).await;
         match outcome {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(Failed::NotSent(reason))) => Err(CallError::Unreachable { to: self.to, reason }),
-            Ok(Err(Failed::Sent(reason))) => {
+            Ok(Ok(reply)) => Ok(reply),
+            Ok(Err(SendError::NotSent(reason))) => Err(CallError::Unreachable { to: self.to, reason }),
+            Ok(Err(SendError::Sent(reason))) => {
                 self.idle().clear();
                 Err(CallError::Broken { to: self.to, reason })
             }
             Err(_) => {
-                // The others go to the same place, and would cost the next exchange its time. One that was dialled meanwhile is the only
-                // way over a link on which a handshake takes longer than an exchange may.
-                if had_kept {
+                // The other pooled connections have the same route, and would make the next exchange time out too. But keep one
+                // that was opened meanwhile: if a handshake takes longer than the timeout, only such a connection can succeed.
+                if had_idle {
                     self.idle().clear();
                 }
                 if sent.load(Ordering::Relaxed) {
@@ -91,12 +88,12 @@ impl Link {
     }
 
     /// Dials a connection in advance if there is none.
-    pub(super) async fn warm(&self, timeout: Duration) -> Result<(), String> {
+    pub(super) async fn preconnect(&self, timeout: Duration) -> Result<(), String> {
         {
             let mut idle = self.idle();
             idle.retain(|connection| !connection.is_closed());
-            // Heartbeats that fail follow each other without a pause.
-            let in_use = self.class != Class::Pulse && self.slots.available_permits() < PARALLEL;
+            // Failing heartbeats follow each other without a pause, so their link would always count as in use.
+            let in_use = self.class != Class::Heartbeat && self.slots.available_permits() < IN_FLIGHT_MAX;
             if !idle.is_empty() || in_use {
                 return Ok(());
             }
@@ -116,9 +113,9 @@ impl Link {
         let unreachable = |reason| CallError::Unreachable { to: self.to, reason };
         let exchange = async {
             let stream = TokioIo::new(self.dial().await.map_err(unreachable)?);
-            let begun = http1::Builder::new().max_buf_size(STREAM_BUFFER).handshake(stream).await;
-            let (mut connection, http) = begun.map_err(|error| unreachable(error.to_string()))?;
-            // Ends with the body, whose reader hears of its errors.
+            let handshake = http1::Builder::new().max_buf_size(STREAM_BUFFER).handshake(stream).await;
+            let (mut connection, http) = handshake.map_err(|error| unreachable(error.to_string()))?;
+            // The task ends with the body, whose reader gets its errors.
             tokio::spawn(http);
             let request = self.request(Method::GET, path, Bytes::new(), timeout).map_err(unreachable)?;
             connection.send_request(request).await.map_err(|error| CallError::Broken { to: self.to, reason: error.to_string() })
@@ -126,28 +123,28 @@ impl Link {
         tokio::time::timeout(timeout, exchange).await.map_err(|_| CallError::Timeout { to: self.to, after: timeout })?
     }
 
-    async fn try_exchange(&self, path: &str, body: Bytes, deadline: Instant, sent: &AtomicBool) -> Result<Answer, Failed> {
-        let _slot = self.slots.acquire().await.map_err(|error| Failed::NotSent(error.to_string()))?;
+    async fn try_exchange(&self, path: &str, body: Bytes, deadline: Instant, sent: &AtomicBool) -> Result<HttpReply, SendError> {
+        let _slot = self.slots.acquire().await.map_err(|error| SendError::NotSent(error.to_string()))?;
         let mut reused = self.take_idle().await;
         loop {
             let fresh = reused.is_none();
             let connection = match reused.take() {
                 Some(connection) => connection,
-                None => self.connect().await.map_err(Failed::NotSent)?,
+                None => self.connect().await.map_err(SendError::NotSent)?,
             };
             let left = deadline.saturating_duration_since(Instant::now());
-            let request = self.request(Method::POST, path, body.clone(), left).map_err(Failed::NotSent)?;
+            let request = self.request(Method::POST, path, body.clone(), left).map_err(SendError::NotSent)?;
             sent.store(true, Ordering::Relaxed);
             match Box::pin(connection.exchange(request, self.class.body_max())).await {
-                Ok((answer, kept)) => {
-                    if let Some(connection) = kept {
+                Ok((reply, reusable)) => {
+                    if let Some(connection) = reusable {
                         self.put_back(connection);
                     }
-                    return Ok(answer);
+                    return Ok(reply);
                 }
-                // The peer had closed the kept connection.
-                Err(Failed::NotSent(_)) if !fresh => sent.store(false, Ordering::Relaxed),
-                Err(failed) => return Err(failed),
+                // The peer had closed the pooled connection.
+                Err(SendError::NotSent(_)) if !fresh => sent.store(false, Ordering::Relaxed),
+                Err(error) => return Err(error),
             }
         }
     }
@@ -174,7 +171,7 @@ impl Link {
     fn put_back(&self, connection: Connection<Stream>) {
         let mut idle = self.idle();
         if idle.len() < IDLE_MAX {
-            idle.push(connection.rest());
+            idle.push(connection.into_idle());
         }
     }
 
@@ -183,13 +180,13 @@ impl Link {
     }
 
     async fn connect(&self) -> Result<Connection<Stream>, String> {
-        // A handshake is large, and rare.
-        Ok(Connection::new(Box::pin(self.dial()).await?, Arc::clone(&self.ended)))
+        // Boxed, because the handshake future is large and rarely needed.
+        Ok(Connection::new(Box::pin(self.dial()).await?, Arc::clone(&self.on_close)))
     }
 
-    /// A new stream to the member that this link is for: its certificate must say so.
+    /// Connects, and checks that the certificate names the expected member.
     async fn dial(&self) -> Result<Stream, String> {
-        let address = self.book.find(self.to).await?;
+        let address = self.book.resolve(self.to).await?;
         let stream = TcpStream::connect(address).await.map_err(|error| format!("connect to {address}: {error}"))?;
         socket::tune(&stream, self.dead_after).map_err(|error| format!("set socket options: {error}"))?;
         let name = ServerName::try_from(PeerName::dns(self.to)).map_err(|error| error.to_string())?;

@@ -1,4 +1,4 @@
-//! Raft's messages over the links.
+//! Sends Raft messages over the peer links.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -17,35 +17,34 @@ use regent_core::MemberId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::connection::Answer;
+use super::connection::HttpReply;
 use super::{Class, Peers};
 use crate::raft::{Snapshot, SnapshotMeta, Types, Vote};
 
 pub(crate) const APPEND: &str = "/raft/append";
-/// The query by which a leader says that an answer to [`APPEND`] only counts as a sign of life.
+/// Marks an [`APPEND`] request whose reply only proves that the follower is alive.
 pub(crate) const HEARTBEAT: &str = "heartbeat";
 pub(crate) const VOTE: &str = "/raft/vote";
 pub(crate) const PRE_VOTE: &str = "/raft/pre-vote";
 pub(crate) const TRANSFER: &str = "/raft/transfer";
 pub(crate) const SNAPSHOT: &str = "/raft/snapshot";
 
-/// Makes a [`Network`] for each target.
+/// Creates a [`Network`] for each target.
 pub(crate) struct Factory {
     pub(crate) peers: Arc<Peers>,
-    /// Deadline of a message with entries: the receiver writes them to its disk first, which may take longer than the
-    /// heartbeat interval that openraft would allow; a longer wait costs nothing, heartbeats have their own connections.
+    /// The timeout of a message with entries. The receiver first writes them to disk, which may take longer than the heartbeat
+    /// interval that openraft would allow. Waiting is harmless, because heartbeats have their own connections.
     pub(crate) append_timeout: Duration,
 }
 
-/// Raft's way to one target.
+/// The Raft client for one target.
 pub(crate) struct Network {
     peers: Arc<Peers>,
     to: MemberId,
-    appends: Class,
+    class: Class,
     append_timeout: Duration,
 }
 
-/// A snapshot under way.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SnapshotMessage {
     pub(crate) vote: Vote,
@@ -54,13 +53,11 @@ pub(crate) struct SnapshotMessage {
     pub(crate) data: String,
 }
 
-// === impl Factory ===
-
 impl Factory {
-    fn network(&self, target: u64, node: &openraft::BasicNode, appends: Class) -> Network {
+    fn network(&self, target: u64, node: &openraft::BasicNode, class: Class) -> Network {
         let to = MemberId(target);
         self.peers.book().learn(to, &node.addr);
-        Network { peers: Arc::clone(&self.peers), to, appends, append_timeout: self.append_timeout }
+        Network { peers: Arc::clone(&self.peers), to, class, append_timeout: self.append_timeout }
     }
 }
 
@@ -72,11 +69,9 @@ impl RaftNetworkFactory<Types> for Factory {
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &openraft::BasicNode) -> Network {
-        self.network(target, node, Class::Pulse)
+        self.network(target, node, Class::Heartbeat)
     }
 }
-
-// === impl Network ===
 
 impl Network {
     /// All failures are `Unreachable`: openraft then backs off instead of trying again at once.
@@ -88,11 +83,11 @@ impl Network {
         timeout: Duration,
     ) -> Result<A, Unreachable<Types>> {
         let body = serde_json::to_vec(request).map_err(|error| Unreachable::new(&error))?;
-        let answer = self.peers.link(self.to, class).exchange(path, Bytes::from(body), timeout).await;
-        let Answer { status, body } = answer.map_err(|error| Unreachable::new(&error))?;
+        let reply = self.peers.link(self.to, class).exchange(path, Bytes::from(body), timeout).await;
+        let HttpReply { status, body } = reply.map_err(|error| Unreachable::new(&error))?;
         if !status.is_success() {
-            let why = format!("{} answered {status}: {}", self.to, String::from_utf8_lossy(&body));
-            return Err(Unreachable::from_string(why));
+            let reason = format!("{} answered {status}: {}", self.to, String::from_utf8_lossy(&body));
+            return Err(Unreachable::from_string(reason));
         }
         serde_json::from_slice(&body).map_err(|error| Unreachable::new(&error))
     }
@@ -106,8 +101,8 @@ impl RaftNetworkV2<Types> for Network {
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        if self.appends == Class::Pulse {
-            return Ok(self.send(Class::Pulse, &format!("{APPEND}?{HEARTBEAT}"), &rpc, option.soft_ttl()).await?);
+        if self.class == Class::Heartbeat {
+            return Ok(self.send(Class::Heartbeat, &format!("{APPEND}?{HEARTBEAT}"), &rpc, option.soft_ttl()).await?);
         }
         Ok(self.send(Class::Append, APPEND, &rpc, self.append_timeout).await?)
     }
@@ -132,7 +127,7 @@ impl RaftNetworkV2<Types> for Network {
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),
-            answer = self.send(Class::Append, SNAPSHOT, &message, option.soft_ttl()) => Ok(answer?),
+            reply = self.send(Class::Append, SNAPSHOT, &message, option.soft_ttl()) => Ok(reply?),
         }
     }
 
@@ -141,6 +136,6 @@ impl RaftNetworkV2<Types> for Network {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        Ok(self.send(Class::Pulse, TRANSFER, &request, option.soft_ttl()).await?)
+        Ok(self.send(Class::Heartbeat, TRANSFER, &request, option.soft_ttl()).await?)
     }
 }

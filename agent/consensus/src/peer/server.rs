@@ -1,9 +1,9 @@
 //! The peer port.
 //!
 //! ```text
-//!   stranger ── few slots per address, 3 s ──► TLS handshake ──► member: its own slots, its own memory for requests
+//!   new peer ── few slots per address, 3 s ──► TLS handshake ──► member: its own slots, its own memory for requests
 //!                                                          ├──► joining: may request admission
-//!                                                          └──► removed: hears that it was
+//!                                                          └──► removed: learns of its removal
 //! ```
 //!
 //! A connection is trusted only after a TLS handshake with a member certificate of this cluster, and only while its CA is
@@ -24,7 +24,7 @@ use hyper::header::{CONNECTION, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest};
-use regent_connlimit::{Limiter, Limits, Slot, Yields};
+use regent_connlimit::{Eviction, Limiter, Limits, Slot};
 use regent_core::MemberId;
 use regent_core::message::{PeerReply, PeerRequest};
 use rustls::pki_types::CertificateDer;
@@ -37,34 +37,33 @@ use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 
 use super::budget::Budgets;
-use super::donation::{CLOSED_MAX, SILENCE_MAX};
+use super::clone_stream::{CHUNK_TIMEOUT, RECEIVER_TIMEOUT};
+use super::inbound::{Body, serve};
 use super::network::{APPEND, HEARTBEAT, PRE_VOTE, SNAPSHOT, SnapshotMessage, TRANSFER, VOTE};
-use super::served::{Body, serve};
 use super::{CONTROL_BODY_MAX, PeerHandler, RAFT_BODY_MAX, TIMEOUT_HEADER, socket};
 use crate::consensus::propose::Proposer;
 use crate::raft::{CurrentRaft, Snapshot, Types, Vote};
-use crate::store::{Agreed, LogStore};
+use crate::store::{AppliedState, LogStore};
 use crate::tls::{Holder, Tls};
 
-/// Stands for callers that have no id yet.
-const NEWCOMER: MemberId = MemberId(0);
+/// The placeholder for callers that have no ID yet.
+const NO_ID: MemberId = MemberId(0);
 
-/// Why somebody is not heard.
-const GIVEN_UP: &str = "was declared lost: it must join as a new member";
+/// Rejection messages.
+const DECLARED_LOST: &str = "was declared lost: it must join as a new member";
 const REMOVED: &str =
     "was removed from the cluster: its certificate is no longer accepted; to join again it needs one for a new id";
-const NEW: &str = "a joining member may only request admission";
-const ITSELF: &str = "is not a member: it may only ask about its own admission";
+const JOIN_ONLY: &str = "a joining member may only request admission";
+const OWN_JOIN_ONLY: &str = "is not a member: it may only ask about its own admission";
 
-/// Connections before the end of their handshake, which takes a member milliseconds.
-const STRANGERS: Limits = Limits { all: 256, each: 32, yields: Yields::Oldest };
-/// Connections of members. A healthy one has a dozen.
-const CALLERS: Limits = Limits { all: 512, each: 96, yields: Yields::Oldest };
+/// For connections that are still in the TLS handshake, which takes a member milliseconds.
+const HANDSHAKE_LIMITS: Limits = Limits { all: 256, each: 32, yields: Eviction::Oldest };
+/// A healthy member has about a dozen connections.
+const MEMBER_LIMITS: Limits = Limits { all: 512, each: 96, yields: Eviction::Oldest };
 
-const HANDSHAKE_MAX: Duration = Duration::from_secs(3);
-const REQUEST_MAX: Duration = Duration::from_secs(60);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What the port serves.
 pub(crate) struct Server {
     pub(crate) tls: Tls,
     pub(crate) raft: CurrentRaft,
@@ -75,52 +74,48 @@ pub(crate) struct Server {
     pub(crate) budgets: Budgets,
     /// Whether this member may take part in Raft.
     pub(crate) admitted: Arc<AtomicBool>,
-    /// Members up to this id were given up for lost.
-    pub(crate) given_up: MemberId,
-    /// Who belongs to the cluster.
-    pub(crate) agreed: watch::Receiver<Agreed>,
-    /// When this member last heard a leader that it follows.
-    pub(crate) heard: watch::Sender<Instant>,
+    /// Members up to this ID were declared lost in a recovery from quorum loss.
+    pub(crate) lost_up_to: MemberId,
+    /// The source of the current member list.
+    pub(crate) applied: watch::Receiver<AppliedState>,
+    /// When the last message from the accepted leader arrived.
+    pub(crate) leader_contact: watch::Sender<Instant>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Raft,
     Control,
-    Donation,
+    CloneData,
 }
 
-/// One caller.
 struct Caller {
     member: MemberId,
     /// The socket, for its options.
     socket: OwnedFd,
-    /// What it showed.
     chain: Vec<CertificateDer<'static>>,
-    /// By which of our certificates that was found good last ([`Tls::edition`]).
-    believed: AtomicU64,
-    /// Among the connections of its member.
-    place: Slot,
+    /// The [`Tls::revision`] under which `chain` was last verified.
+    verified_in: AtomicU64,
+    /// Counts against its member's connection limit.
+    slot: Slot,
 }
 
 type Reply = Result<Response<Body>, (StatusCode, String)>;
 
-// === impl Server ===
-
 impl Server {
-    /// Accepts connections, until dropped. Ends all of them then.
+    /// Accepts connections. Dropping the future closes all of them.
     pub(crate) async fn run(self: Arc<Self>, listener: TcpListener) {
-        let (strangers, callers) = (Limiter::new(STRANGERS), Limiter::new(CALLERS));
+        let (handshakes, callers) = (Limiter::new(HANDSHAKE_LIMITS), Limiter::new(MEMBER_LIMITS));
         let mut connections = JoinSet::new();
         loop {
             while connections.try_join_next().is_some() {}
             match listener.accept().await {
                 Ok((stream, from)) => {
-                    // Taken here, so that at no time there are more connections than places.
-                    let Some(place) = strangers.enter(from.ip()) else { continue };
+                    // Acquired before the spawn, so that there are never more connections than slots.
+                    let Some(slot) = handshakes.acquire(from.ip()) else { continue };
                     let (server, callers) = (Arc::clone(&self), Arc::clone(&callers));
                     connections.spawn(async move {
-                        if let Err(reason) = server.connection(stream, place, &callers).await {
+                        if let Err(reason) = server.connection(stream, slot, &callers).await {
                             tracing::debug!(%from, reason, "Peer connection ended");
                         }
                     });
@@ -134,50 +129,52 @@ impl Server {
         }
     }
 
-    async fn connection(self: Arc<Self>, stream: TcpStream, place: Slot, callers: &Arc<Limiter>) -> Result<(), String> {
+    async fn connection(self: Arc<Self>, stream: TcpStream, slot: Slot, callers: &Arc<Limiter>) -> Result<(), String> {
         socket::tune(&stream, self.dead_after).map_err(|error| error.to_string())?;
         let socket = stream.as_fd().try_clone_to_owned().map_err(|error| error.to_string())?;
-        let (edition, config) = self.tls.server_edition();
-        // In boxes: the task keeps no room for a handshake or a request while it waits for the next.
-        let handshake = tokio::time::timeout(HANDSHAKE_MAX, Box::pin(TlsAcceptor::from(config).accept(stream)));
+        let (revision, config) = self.tls.server_with_revision();
+        // Boxed, so that an idle task holds no memory for a handshake or a request.
+        let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, Box::pin(TlsAcceptor::from(config).accept(stream)));
         let stream = tokio::select! {
             stream = handshake => Box::new(stream.map_err(|_| "handshake timed out".to_owned())?.map_err(|error| format!("TLS: {error}"))?),
-            () = place.sent_away() => return Err("too many unfinished handshakes from this address".to_owned()),
+            () = slot.evicted() => return Err("too many unfinished handshakes from this address".to_owned()),
         };
         let chain = stream.get_ref().1.peer_certificates();
         let name = self.tls.peer_name(chain)?;
         let member = match name.holder {
             Holder::Member(member) => member,
-            Holder::Newcomer => NEWCOMER,
+            Holder::Newcomer => NO_ID,
             Holder::Client => return Err(format!("{name} is not a member")),
         };
         let chain = chain.map(<[_]>::to_vec).unwrap_or_default();
-        let own = callers.enter(number(self.account(member))).ok_or_else(|| format!("{name} has too many active connections"))?;
-        drop(place);
-        let caller = Caller { member, socket, chain, believed: AtomicU64::new(edition), place: own };
+        let own_slot = callers
+            .acquire(limiter_key(self.quota_id(member)))
+            .ok_or_else(|| format!("{name} has too many active connections"))?;
+        drop(slot);
+        let caller = Caller { member, socket, chain, verified_in: AtomicU64::new(revision), slot: own_slot };
         tokio::select! {
-            served = serve(stream, |request| self.answer(&caller, request)) => served.map_err(|error| error.to_string()),
-            () = caller.place.sent_away() => Err(format!("{name} has too many connections")),
+            served = serve(stream, |request| self.handle(&caller, request)) => served.map_err(|error| error.to_string()),
+            () = caller.slot.evicted() => Err(format!("{name} has too many connections")),
         }
     }
 
-    /// On whose account a caller's connections and requests go: all who are no members share one.
-    fn account(&self, caller: MemberId) -> MemberId {
-        let state = &self.agreed.borrow().state;
-        if state.created.is_none() || state.members.contains_key(&caller) { caller } else { NEWCOMER }
+    /// The ID that a caller's connections and requests are counted under. All non-members share one.
+    fn quota_id(&self, caller: MemberId) -> MemberId {
+        let state = &self.applied.borrow().state;
+        if state.created.is_none() || state.members.contains_key(&caller) { caller } else { NO_ID }
     }
 
-    async fn answer(&self, caller: &Caller, request: Request<Incoming>) -> Response<Body> {
-        let limit = timeout_of(&request);
-        caller.place.stay();
-        let answered = tokio::time::timeout(limit, self.route(caller, request, limit)).await;
-        caller.place.rest();
-        let (status, words) = match answered {
+    async fn handle(&self, caller: &Caller, request: Request<Incoming>) -> Response<Body> {
+        let timeout = timeout_of(&request);
+        caller.slot.set_active();
+        let result = tokio::time::timeout(timeout, self.route(caller, request, timeout)).await;
+        caller.slot.set_idle();
+        let (status, message) = match result {
             Ok(Ok(response)) => return response,
             Ok(Err(refusal)) => refusal,
             Err(_) => (StatusCode::GATEWAY_TIMEOUT, "the caller's deadline has passed".to_owned()),
         };
-        let mut response = Response::new(body(Bytes::from(words)));
+        let mut response = Response::new(body(Bytes::from(message)));
         *response.status_mut() = status;
         if status == StatusCode::UNAUTHORIZED {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -185,65 +182,65 @@ impl Server {
         response
     }
 
-    async fn route(&self, caller: &Caller, request: Request<Incoming>, limit: Duration) -> Reply {
+    async fn route(&self, caller: &Caller, request: Request<Incoming>, timeout: Duration) -> Reply {
         let from = caller.member;
         self.check_certificate(caller)?;
         let path = request.uri().path().to_owned();
         let kind = match path.as_str() {
             "/control" => Kind::Control,
-            "/donation" => Kind::Donation,
+            "/donation" => Kind::CloneData,
             _ => Kind::Raft,
         };
         if kind != Kind::Control
-            && let Some(why) = self.shut_out(from)
+            && let Some(reason) = self.rejection(from)
         {
-            return Err((StatusCode::FORBIDDEN, why));
+            return Err((StatusCode::FORBIDDEN, reason));
         }
         if kind == Kind::Raft && !self.admitted.load(Ordering::Acquire) {
             return Err((StatusCode::SERVICE_UNAVAILABLE, "not admitted to the cluster yet".to_owned()));
         }
         let max = if kind == Kind::Raft { RAFT_BODY_MAX } else { CONTROL_BODY_MAX };
         let size = request.body().size_hint().upper().and_then(|size| usize::try_from(size).ok()).unwrap_or(max);
-        let _room = self.budgets.room(self.account(from), size).await;
+        let _permit = self.budgets.reserve(self.quota_id(from), size).await;
         match (request.method(), path.as_str()) {
-            (&Method::POST, "/control") => json(&self.control(from, read(request, CONTROL_BODY_MAX).await?, limit).await),
+            (&Method::POST, "/control") => json(&self.control(from, read_json(request, CONTROL_BODY_MAX).await?, timeout).await),
             (&Method::GET, "/donation") => {
-                let slot = self.budgets.donation(self.account(from));
+                let slot = self.budgets.clone_permit(self.quota_id(from));
                 let slot =
                     slot.ok_or_else(|| (StatusCode::SERVICE_UNAVAILABLE, format!("a copy for {from} is already in progress")))?;
-                self.donation(caller, slot).await
+                self.serve_clone(caller, slot).await
             }
             (&Method::POST, APPEND) => {
                 let heartbeat = request.uri().query() == Some(HEARTBEAT);
-                let rpc: AppendEntriesRequest<Types> = read(request, RAFT_BODY_MAX).await?;
+                let rpc: AppendEntriesRequest<Types> = read_json(request, RAFT_BODY_MAX).await?;
                 check_sender(from, &rpc.vote)?;
                 if heartbeat && rpc.entries.is_empty() {
-                    return self.heartbeat(rpc, limit / 2).await;
+                    return self.heartbeat(rpc, timeout / 2).await;
                 }
-                let came = Instant::now();
-                let answer = self.raft.get().append_entries(rpc).await;
-                if answer.as_ref().is_ok_and(follows) {
-                    self.heard.send_replace(came);
+                let arrived = Instant::now();
+                let reply = self.raft.get().append_entries(rpc).await;
+                if reply.as_ref().is_ok_and(accepts_leader) {
+                    self.leader_contact.send_replace(arrived);
                 }
-                answer_raft(answer)
+                raft_reply(reply)
             }
             (&Method::POST, VOTE) => {
-                let rpc: VoteRequest<Types> = read(request, RAFT_BODY_MAX).await?;
+                let rpc: VoteRequest<Types> = read_json(request, RAFT_BODY_MAX).await?;
                 check_sender(from, &rpc.vote)?;
-                answer_raft(self.raft.get().vote(rpc).await)
+                raft_reply(self.raft.get().vote(rpc).await)
             }
             (&Method::POST, PRE_VOTE) => {
-                let rpc: VoteRequest<Types> = read(request, RAFT_BODY_MAX).await?;
+                let rpc: VoteRequest<Types> = read_json(request, RAFT_BODY_MAX).await?;
                 check_sender(from, &rpc.vote)?;
-                answer_raft(self.raft.get().pre_vote(rpc).await)
+                raft_reply(self.raft.get().pre_vote(rpc).await)
             }
             (&Method::POST, TRANSFER) => {
-                let rpc: TransferLeaderRequest<Types> = read(request, RAFT_BODY_MAX).await?;
+                let rpc: TransferLeaderRequest<Types> = read_json(request, RAFT_BODY_MAX).await?;
                 check_sender(from, rpc.from_leader())?;
                 json(&self.raft.get().handle_transfer_leader(rpc).await.map_err(stopped)?)
             }
             (&Method::POST, SNAPSHOT) => {
-                let message: SnapshotMessage = read(request, RAFT_BODY_MAX).await?;
+                let message: SnapshotMessage = read_json(request, RAFT_BODY_MAX).await?;
                 check_sender(from, &message.vote)?;
                 let snapshot = Snapshot { meta: message.meta, snapshot: message.data.into_bytes() };
                 json(&self.raft.get().install_full_snapshot(message.vote, snapshot).await.map_err(stopped)?)
@@ -252,83 +249,83 @@ impl Server {
         }
     }
 
-    /// openraft answers once all that it has accepted is on disk, so that a disk that stalls here could cost the leader its
-    /// majority. After `patience` the vote alone is enough: the answer claims no entry, and says that no other leader was
-    /// voted for until it was given.
-    async fn heartbeat(&self, rpc: AppendEntriesRequest<Types>, patience: Duration) -> Reply {
-        let (vote, came) = (rpc.vote, Instant::now());
-        let answer = match tokio::time::timeout(patience, self.raft.get().append_entries(rpc)).await {
-            Ok(answer) => answer,
-            Err(_) if self.log.voted(&vote) => Ok(AppendEntriesResponse::Success),
+    /// openraft replies only once all accepted entries are on disk, so a stalled disk here could cost the leader its majority.
+    /// After `timeout`, the stored vote suffices: the reply acknowledges no entry, and only confirms that this member has voted
+    /// for no other leader.
+    async fn heartbeat(&self, rpc: AppendEntriesRequest<Types>, timeout: Duration) -> Reply {
+        let (vote, arrived) = (rpc.vote, Instant::now());
+        let reply = match tokio::time::timeout(timeout, self.raft.get().append_entries(rpc)).await {
+            Ok(reply) => reply,
+            Err(_) if self.log.has_vote(&vote) => Ok(AppendEntriesResponse::Success),
             Err(_) => return Err((StatusCode::SERVICE_UNAVAILABLE, "the vote is not on disk yet".to_owned())),
         };
-        if answer.as_ref().is_ok_and(follows) {
-            self.heard.send_replace(came);
+        if reply.as_ref().is_ok_and(accepts_leader) {
+            self.leader_contact.send_replace(arrived);
         }
-        answer_raft(answer)
+        raft_reply(reply)
     }
 
-    /// A connection may outlive the trust in its certificate: then it ends with the next request.
+    /// A connection whose certificate is no longer trusted is closed at its next request.
     fn check_certificate(&self, caller: &Caller) -> Result<(), (StatusCode, String)> {
-        let edition = self.tls.edition();
-        if caller.believed.load(Ordering::Relaxed) == edition {
+        let revision = self.tls.revision();
+        if caller.verified_in.load(Ordering::Relaxed) == revision {
             return Ok(());
         }
-        self.tls.check_peer(&caller.chain).map_err(|why| (StatusCode::UNAUTHORIZED, why))?;
-        caller.believed.store(edition, Ordering::Relaxed);
+        self.tls.check_peer(&caller.chain).map_err(|reason| (StatusCode::UNAUTHORIZED, reason))?;
+        caller.verified_in.store(revision, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Why this caller takes no part in anything; `None` for members, and for those whom this one may not have heard of yet.
-    fn shut_out(&self, caller: MemberId) -> Option<String> {
+    /// Why this caller is rejected. `None` for members, and for IDs that this member may not know yet.
+    fn rejection(&self, caller: MemberId) -> Option<String> {
         match caller {
-            NEWCOMER => Some(NEW.to_owned()),
-            lost if lost <= self.given_up => Some(format!("{lost} {GIVEN_UP}")),
-            gone if self.agreed.borrow().state.is_spent(gone) => Some(format!("{gone} {REMOVED}")),
+            NO_ID => Some(JOIN_ONLY.to_owned()),
+            lost if lost <= self.lost_up_to => Some(format!("{lost} {DECLARED_LOST}")),
+            removed if self.applied.borrow().state.is_removed(removed) => Some(format!("{removed} {REMOVED}")),
             _ => None,
         }
     }
 
-    /// Members hand on what newcomers ask them. Whoever is none, or none any more, asks for its own id alone: with another one, or none, it
-    /// would be taken in as somebody new, in the place of a member that is away.
-    fn may_ask_for(&self, caller: MemberId, id: Option<MemberId>) -> bool {
-        let state = &self.agreed.borrow().state;
-        let belongs = caller > self.given_up && state.members.contains_key(&caller);
-        caller == NEWCOMER || id == Some(caller) || belongs || state.created.is_none()
+    /// Members forward join requests. A non-member or former member may ask only for its own ID. With another ID or none, it
+    /// could be admitted as a new member, replacing one that is offline.
+    fn may_join_as(&self, caller: MemberId, id: Option<MemberId>) -> bool {
+        let state = &self.applied.borrow().state;
+        let is_member = caller > self.lost_up_to && state.members.contains_key(&caller);
+        caller == NO_ID || id == Some(caller) || is_member || state.created.is_none()
     }
 
-    async fn control(&self, from: MemberId, request: PeerRequest, limit: Duration) -> PeerReply {
-        let asks = match &request {
-            PeerRequest::Join(join) if !self.may_ask_for(from, join.id) => {
-                let why = self.shut_out(from);
-                return PeerReply::Failed(why.unwrap_or_else(|| format!("{from} {ITSELF}")));
+    async fn control(&self, from: MemberId, request: PeerRequest, timeout: Duration) -> PeerReply {
+        let is_exempt = match &request {
+            PeerRequest::Join(join) if !self.may_join_as(from, join.id) => {
+                let reason = self.rejection(from);
+                return PeerReply::Failed(reason.unwrap_or_else(|| format!("{from} {OWN_JOIN_ONLY}")));
             }
             PeerRequest::Join(_) => true,
-            // What everybody may read by the API.
+            // The API shows this status to any caller.
             PeerRequest::MemberStatus | PeerRequest::ClusterStatus | PeerRequest::PresentStatus => {
-                from != NEWCOMER && from > self.given_up
+                from != NO_ID && from > self.lost_up_to
             }
             _ => false,
         };
-        // The orders of others would be those of another cluster, or of nobody.
-        if !asks && let Some(why) = self.shut_out(from) {
-            return PeerReply::Failed(why);
+        // Other requests from a rejected caller would come from another cluster, or from none.
+        if !is_exempt && let Some(reason) = self.rejection(from) {
+            return PeerReply::Failed(reason);
         }
         match request {
-            // A little earlier than the caller's deadline, so that "unknown" reaches it as an answer.
-            PeerRequest::Propose(command) => self.proposer.answer(command, limit.mul_f64(0.9)).await,
+            // Times out slightly before the caller does, so that the caller gets the "outcome unknown" reply.
+            PeerRequest::Propose(command) => self.proposer.handle_forwarded(command, timeout.mul_f64(0.9)).await,
             request => self.handler.handle(from, request).await,
         }
     }
 
-    async fn donation(&self, caller: &Caller, slot: OwnedSemaphorePermit) -> Reply {
-        // A receiver whose disk stalls closes its window; that is no reason to give it up soon.
-        let patient = socket::give_up_after(&caller.socket, CLOSED_MAX);
-        patient.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-        // A task of its own: this request is dropped when the receiver hangs up.
+    async fn serve_clone(&self, caller: &Caller, slot: OwnedSemaphorePermit) -> Reply {
+        // A receiver with a stalled disk closes its TCP window, which must not end the clone early.
+        let extended = socket::set_user_timeout(&caller.socket, RECEIVER_TIMEOUT);
+        extended.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+        // A separate task, because this request is cancelled when the receiver disconnects.
         let (handler, to) = (Arc::clone(&self.handler), caller.member);
-        let begun = tokio::spawn(async move { (handler.donate(to).await, slot) }).await;
-        let (chunks, slot) = begun.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+        let started = tokio::spawn(async move { (handler.donate(to).await, slot) }).await;
+        let (chunks, slot) = started.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
         let chunks = chunks.map_err(|reason| (StatusCode::CONFLICT, reason))?;
         let frames = stream::unfold(Some((chunks, slot)), |state| async {
             let (mut chunks, slot) = state?;
@@ -342,13 +339,13 @@ impl Server {
     }
 }
 
-/// A member's number in the shape of an address, each in a network of its own: what counts places goes by them.
-fn number(member: MemberId) -> IpAddr {
+/// Maps each member ID to its own IPv6 network, because the limiter counts by address.
+fn limiter_key(member: MemberId) -> IpAddr {
     Ipv6Addr::from_bits(u128::from(member.0) << 64 | 1).into()
 }
 
 async fn next_chunk(chunks: &mut mpsc::Receiver<io::Result<Bytes>>) -> io::Result<Option<Bytes>> {
-    match tokio::time::timeout(SILENCE_MAX, chunks.recv()).await {
+    match tokio::time::timeout(CHUNK_TIMEOUT, chunks.recv()).await {
         Ok(chunk) => chunk.transpose(),
         Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the donor does not respond")),
     }
@@ -356,8 +353,8 @@ async fn next_chunk(chunks: &mut mpsc::Receiver<io::Result<Bytes>>) -> io::Resul
 
 fn timeout_of(request: &Request<Incoming>) -> Duration {
     let header = request.headers().get(TIMEOUT_HEADER).and_then(|value| value.to_str().ok());
-    let asked = header.and_then(|text| text.parse().ok()).map_or(REQUEST_MAX, Duration::from_millis);
-    asked.min(REQUEST_MAX)
+    let requested = header.and_then(|text| text.parse().ok()).map_or(REQUEST_TIMEOUT, Duration::from_millis);
+    requested.min(REQUEST_TIMEOUT)
 }
 
 /// Only the member that a vote names may send it.
@@ -368,20 +365,20 @@ fn check_sender(from: MemberId, vote: &Vote) -> Result<(), (StatusCode, String)>
     Err((StatusCode::FORBIDDEN, format!("{from} sent a message as m{}", vote.leader_id.voted_for)))
 }
 
-async fn read<T: DeserializeOwned>(request: Request<Incoming>, max: usize) -> Result<T, (StatusCode, String)> {
-    let bad = |why: String| (StatusCode::BAD_REQUEST, why);
+async fn read_json<T: DeserializeOwned>(request: Request<Incoming>, max: usize) -> Result<T, (StatusCode, String)> {
+    let bad = |reason: String| (StatusCode::BAD_REQUEST, reason);
     let body = Limited::new(request.into_body(), max).collect().await.map_err(|error| bad(format!("read the body: {error}")))?;
     serde_json::from_slice(&body.to_bytes()).map_err(|error| bad(format!("decode the body: {error}")))
 }
 
-/// Whether this member follows whoever it gave this answer.
-fn follows(answer: &AppendEntriesResponse<Types>) -> bool {
-    !matches!(answer, AppendEntriesResponse::HigherVote(_))
+/// Whether this reply accepts the sender as the leader.
+fn accepts_leader(reply: &AppendEntriesResponse<Types>) -> bool {
+    !matches!(reply, AppendEntriesResponse::HigherVote(_))
 }
 
-fn answer_raft<T: Serialize>(result: Result<T, RaftError<Types>>) -> Reply {
+fn raft_reply<T: Serialize>(result: Result<T, RaftError<Types>>) -> Reply {
     match result {
-        Ok(answer) => json(&answer),
+        Ok(reply) => json(&reply),
         Err(error) => Err((StatusCode::SERVICE_UNAVAILABLE, error.to_string())),
     }
 }

@@ -1,4 +1,4 @@
-//! How values are written: JSON in an envelope with a version.
+//! The storage encoding: JSON in a versioned envelope.
 
 use std::io;
 
@@ -19,27 +19,22 @@ struct Version {
 }
 
 #[derive(Deserialize)]
-struct Opened<T> {
+struct Payload<T> {
     data: T,
 }
 
-/// `value` as bytes.
 pub(super) fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
     serde_json::to_vec(&Envelope { v: VERSION, data: value }).map_err(io::Error::other)
 }
 
-/// The value that [`encode`] made bytes of.
-///
-/// # Errors
-///
-/// The bytes are damaged, or were written by a newer version.
+/// Fails if the bytes are damaged, or were written by a newer version.
 pub(super) fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> io::Result<T> {
     let damaged = |error: serde_json::Error| io::Error::new(io::ErrorKind::InvalidData, format!("decode {what}: {error}"));
     let version: Version = serde_json::from_slice(bytes).map_err(damaged)?;
     if version.v != VERSION {
-        let why = format!("decode {what}: written in format {}, this agent knows {VERSION}: run the newer agent", version.v);
-        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        let reason = format!("decode {what}: written in format {}, this agent knows {VERSION}: run the newer agent", version.v);
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
-    let opened: Opened<T> = serde_json::from_slice(bytes).map_err(damaged)?;
-    Ok(opened.data)
+    let payload: Payload<T> = serde_json::from_slice(bytes).map_err(damaged)?;
+    Ok(payload.data)
 }

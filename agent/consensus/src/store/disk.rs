@@ -1,8 +1,8 @@
-//! The file, and the one thread that writes it.
+//! The Raft log file and its single writer thread.
 //!
-//! A stalled disk must not stall heartbeats, so nothing here runs on the async runtime. The first failed write is final:
-//! after a failed fsync nobody knows what the page cache holds, so every later write fails too, and the agent must fence
-//! its server and end.
+//! A stalled disk must not stall heartbeats, so nothing here runs on the async runtime. The first failed write is final, because
+//! the page cache is in an unknown state after a failed fsync. Every later write fails too, and the agent must fence its server
+//! and exit.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,14 +21,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 
-/// Writes that may wait for the disk; the next caller waits.
-const WAITING_MAX: usize = 256;
+/// The maximum number of queued writes. Further callers wait.
+const QUEUE_MAX: usize = 256;
 
-/// Pages that redb keeps in memory, bytes; its default is 1 GiB. The file is read at the start only, and a write needs a few pages.
-const CACHE: usize = 128 << 10;
+/// redb's page cache, which defaults to 1 GiB. The file is read only at startup, and a write needs only a few pages.
+const CACHE_BYTES: usize = 128 << 10;
 
-/// How long a change that nobody waits for may wait for another one to share its fsync.
-const LAZY: Duration = Duration::from_millis(20);
+/// How long a lazy write may wait to share an fsync with another write.
+const LAZY_DELAY: Duration = Duration::from_millis(20);
 
 /// The file cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -38,12 +38,7 @@ pub enum DiskError {
     InUse(PathBuf),
     /// It is damaged, or cannot be read or written.
     #[error("open {}: {reason}", .path.display())]
-    Unusable {
-        /// Which file.
-        path: PathBuf,
-        /// Why.
-        reason: String,
-    },
+    Unusable { path: PathBuf, reason: String },
 }
 
 /// One transaction.
@@ -66,10 +61,10 @@ pub(crate) struct Contents {
     pub(crate) meta: BTreeMap<String, Vec<u8>>,
 }
 
-/// Hears how long each write took, on the writer thread.
+/// Called on the writer thread with the duration of each write.
 pub(crate) type Listener = Box<dyn Fn(Duration) + Send + Sync>;
 
-/// How long the disk takes.
+/// Write latency statistics.
 #[derive(Default)]
 pub(crate) struct DiskTimes {
     listener: OnceLock<Listener>,
@@ -88,10 +83,10 @@ pub(crate) struct Disk {
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 enum Job {
-    Write { change: Change, done: Done, _slot: OwnedSemaphorePermit },
+    Write { change: Change, done: Callback, _slot: OwnedSemaphorePermit },
     Lazy { change: Change, _slot: OwnedSemaphorePermit },
     Close,
 }
@@ -102,8 +97,6 @@ struct Writer {
     failure: watch::Sender<Option<String>>,
     lazy: Option<Change>,
 }
-
-// === impl Disk ===
 
 impl Disk {
     /// Opens or creates the file and starts its thread. Blocks.
@@ -126,20 +119,19 @@ impl Disk {
         let times = Arc::new(DiskTimes::default());
         let writer = Writer { database, times: Arc::clone(&times), failure: failure_sender, lazy: None };
         let thread = std::thread::Builder::new().name("raft-disk".to_owned()).spawn(move || writer.run(&receiver))?;
-        let slots = Arc::new(Semaphore::new(WAITING_MAX));
+        let slots = Arc::new(Semaphore::new(QUEUE_MAX));
         Ok((Self { jobs, slots, times, failure, thread: Mutex::new(Some(thread)) }, contents))
     }
 
-    /// Hands a change to the thread; `done` is called there, once it is on disk. Returns without waiting for the disk unless
-    /// many changes wait already.
-    pub(crate) async fn submit(&self, change: Change, done: Done) -> io::Result<()> {
+    /// Queues a change. The writer thread calls `done` once it is on disk. Waits only if the queue is full.
+    pub(crate) async fn submit(&self, change: Change, done: Callback) -> io::Result<()> {
         let slot = self.slot().await?;
         self.jobs.send(Job::Write { change, done, _slot: slot }).map_err(|_| closed())
     }
 
-    /// Hands a change to the thread; what it returns ends once the change is on disk. Nobody need wait for that: changes are
-    /// written in the order in which they were handed over, and after one that failed all fail.
-    pub(crate) async fn hand_over(&self, change: Change) -> io::Result<impl Future<Output = io::Result<()>> + Send + use<>> {
+    /// Queues a change, and returns a future that completes once it is on disk. Awaiting that is optional: changes are written in
+    /// order, and all fail after the first failure.
+    pub(crate) async fn enqueue(&self, change: Change) -> io::Result<impl Future<Output = io::Result<()>> + Send + use<>> {
         let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |result| {
             let _ = sender.send(result);
@@ -150,10 +142,10 @@ impl Disk {
 
     /// Writes a change and waits until it is on disk.
     pub(crate) async fn write(&self, change: Change) -> io::Result<()> {
-        self.hand_over(change).await?.await
+        self.enqueue(change).await?.await
     }
 
-    /// Writes a change soon, in the same transaction as the next one where there is one within some milliseconds.
+    /// Writes a change soon. It shares the transaction of the next write, if one follows within some milliseconds.
     pub(crate) async fn write_lazily(&self, change: Change) -> io::Result<()> {
         if let Some(reason) = self.failure.borrow().clone() {
             return Err(io::Error::other(reason));
@@ -162,7 +154,7 @@ impl Disk {
         self.jobs.send(Job::Lazy { change, _slot: slot }).map_err(|_| closed())
     }
 
-    /// Writes what waits, closes the file and releases its lock. Blocks.
+    /// Writes the queued changes, closes the file and releases its lock. Blocks.
     pub(crate) fn close(&self) {
         let _ = self.jobs.send(Job::Close);
         let thread = self.thread.lock().ok().and_then(|mut thread| thread.take());
@@ -173,12 +165,11 @@ impl Disk {
         }
     }
 
-    /// How long writes took.
     pub(crate) fn times(&self) -> Arc<DiskTimes> {
         Arc::clone(&self.times)
     }
 
-    /// Becomes `Some(reason)` when the disk has failed, for good.
+    /// Becomes `Some(reason)` when a write fails, and stays so.
     pub(crate) fn failure(&self) -> watch::Receiver<Option<String>> {
         self.failure.clone()
     }
@@ -210,7 +201,7 @@ fn create_if_missing(path: &Path) -> Result<(), redb::Error> {
 
 fn open_database(path: &Path) -> Result<Database, redb::DatabaseError> {
     let file = fs::OpenOptions::new().read(true).write(true).open(path)?;
-    redb::Builder::new().set_cache_size(CACHE).create_with_backend(redb::backends::FileBackend::new(file)?)
+    redb::Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(redb::backends::FileBackend::new(file)?)
 }
 
 fn closed() -> io::Error {
@@ -235,19 +226,17 @@ fn read_all(database: &Database) -> Result<Contents, redb::Error> {
     Ok(contents)
 }
 
-// === impl Writer ===
-
 impl Writer {
     /// Ends when the handle is dropped or closed.
     fn run(mut self, jobs: &Receiver<Job>) {
         loop {
             let next = match self.lazy {
-                Some(_) => jobs.recv_timeout(LAZY),
+                Some(_) => jobs.recv_timeout(LAZY_DELAY),
                 None => jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
             };
             match next {
                 Ok(Job::Write { change, done, _slot }) => done(self.write(change)),
-                Ok(Job::Lazy { change, _slot }) => self.lazy = Some(change.after(self.lazy.take())),
+                Ok(Job::Lazy { change, _slot }) => self.lazy = Some(change.merge(self.lazy.take())),
                 Err(RecvTimeoutError::Timeout) => self.flush(),
                 Ok(Job::Close) | Err(RecvTimeoutError::Disconnected) => break,
             }
@@ -257,7 +246,7 @@ impl Writer {
 
     fn flush(&mut self) {
         if self.lazy.is_some() {
-            // A failure is kept, and answers the next write.
+            // A failure is remembered, and the next write returns it.
             let _ = self.write(Change::default());
         }
     }
@@ -266,10 +255,10 @@ impl Writer {
         if let Some(reason) = self.failure.borrow().clone() {
             return Err(io::Error::other(reason));
         }
-        let change = change.after(self.lazy.take());
-        let begin = Instant::now();
+        let change = change.merge(self.lazy.take());
+        let started = Instant::now();
         let result = commit(&self.database, &change);
-        self.times.record(begin.elapsed());
+        self.times.record(started.elapsed());
         result.map_err(|error| {
             let reason = format!("write the Raft log: {error}");
             self.failure.send_replace(Some(reason.clone()));
@@ -301,16 +290,14 @@ fn commit(database: &Database, change: &Change) -> Result<(), redb::Error> {
     Ok(())
 }
 
-// === impl Change ===
-
 impl Change {
     /// One record to write.
     pub(crate) fn record(name: &'static str, bytes: Vec<u8>) -> Self {
         Self { meta: BTreeMap::from([(name, Some(bytes))]), ..Self::default() }
     }
 
-    /// This change and the records of an `earlier` one, this one's last.
-    fn after(mut self, earlier: Option<Self>) -> Self {
+    /// Adds the records of an `earlier` change. Those of this change take precedence.
+    fn merge(mut self, earlier: Option<Self>) -> Self {
         for (name, bytes) in earlier.into_iter().flat_map(|earlier| earlier.meta) {
             self.meta.entry(name).or_insert(bytes);
         }
@@ -318,26 +305,24 @@ impl Change {
     }
 }
 
-// === impl DiskTimes ===
-
 impl DiskTimes {
-    /// Tells one listener of every write from now on; a second one is not heard.
+    /// Reports every later write to `listener`. A second listener is ignored.
     pub(crate) fn listen(&self, listener: Listener) {
         let _second = self.listener.set(listener);
     }
 
-    fn record(&self, took: Duration) {
+    fn record(&self, elapsed: Duration) {
         if let Some(listener) = self.listener.get() {
-            listener(took);
+            listener(elapsed);
         }
-        let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        self.last_us.store(took, Ordering::Relaxed);
-        self.max_us.fetch_max(took, Ordering::Relaxed);
-        self.sum_us.fetch_add(took, Ordering::Relaxed);
+        let elapsed = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
+        self.last_us.store(elapsed, Ordering::Relaxed);
+        self.max_us.fetch_max(elapsed, Ordering::Relaxed);
+        self.sum_us.fetch_add(elapsed, Ordering::Relaxed);
         self.count.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// (last, longest, sum) in microseconds, and how many.
+    /// The last, longest and total write time in microseconds, and the number of writes.
     pub(crate) fn read(&self) -> (u64, u64, u64, u64) {
         let load = |value: &AtomicU64| value.load(Ordering::Relaxed);
         (load(&self.last_us), load(&self.max_us), load(&self.sum_us), load(&self.count))

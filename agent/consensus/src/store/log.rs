@@ -1,4 +1,4 @@
-//! The log and the vote, as openraft wants them stored.
+//! openraft's storage for the log and the vote.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -29,17 +29,15 @@ pub(crate) struct LogStore {
 /// What the disk holds or is about to hold.
 #[derive(Default)]
 struct Mirror {
-    /// Entries as they are written: a fraction of what they take when they are decoded, and most are never read again.
+    /// Kept encoded, because decoded entries are several times larger and most are never read again.
     log: BTreeMap<u64, (LogId, Vec<u8>)>,
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
 }
 
-// === impl LogStore ===
-
 impl LogStore {
-    /// The log as the file held it.
+    /// Loads the log from the file's contents.
     pub(crate) fn new(disk: Arc<Disk>, contents: &Contents) -> io::Result<Self> {
         let meta = |name: &str| contents.meta.get(name);
         let mut mirror = Mirror {
@@ -49,7 +47,7 @@ impl LogStore {
             purged: meta(PURGED).map(|bytes| decode(PURGED, bytes)).transpose()?,
         };
         for (index, bytes) in &contents.log {
-            mirror.log.insert(*index, (entry(*index, bytes)?.log_id(), bytes.clone()));
+            mirror.log.insert(*index, (decode_entry(*index, bytes)?.log_id(), bytes.clone()));
         }
         mirror.check()?;
         Ok(Self { disk, mirror: Arc::new(RwLock::new(mirror)) })
@@ -66,13 +64,13 @@ impl LogStore {
         self.disk.write(Change::default()).await
     }
 
-    /// Whether `vote` is on disk and no other was given since.
-    pub(crate) fn voted(&self, vote: &Vote) -> bool {
+    /// Whether `vote` is the latest vote and is on disk.
+    pub(crate) fn has_vote(&self, vote: &Vote) -> bool {
         self.read().is_ok_and(|mirror| mirror.vote.as_ref() == Some(vote))
     }
 
-    /// Adds entries and sets the vote, in one transaction. For a log that no Raft uses.
-    pub(crate) async fn write_by_hand(&self, vote: Vote, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
+    /// Appends entries and sets the vote, in one transaction. No Raft instance may be using the log.
+    pub(crate) async fn write_offline(&self, vote: Vote, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
         let mut change = Change::record(VOTE, encode(&vote)?);
         for entry in entries {
             change.entries.push((entry.log_id().index, encode(&entry)?));
@@ -94,7 +92,7 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        self.read()?.log.range(range).map(|(index, (_, bytes))| entry(*index, bytes)).collect()
+        self.read()?.log.range(range).map(|(index, (_, bytes))| decode_entry(*index, bytes)).collect()
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<Types>>> {
@@ -121,8 +119,8 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
-    /// Not waited for: a commit index that is lost in a crash is learnt again, before anything is decided on it, by the
-    /// first entry of the next term; an fsync more in each proposal is not worth it.
+    /// Does not wait for the disk, which saves an fsync per proposal. If a crash loses the commit index, the first entry of the
+    /// next term restores it before any decision depends on it.
     async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> io::Result<()> {
         let Some(committed) = committed else { return Ok(()) };
         self.edit()?.committed = Some(committed);
@@ -150,13 +148,13 @@ impl RaftLogStorage<Types> for LogStore {
         self.disk.submit(change, Box::new(move |result| callback.io_completed(result))).await
     }
 
-    /// Not waited for, as is [`Self::purge`]: openraft calls both from the task that also sends heartbeats. What follows is
-    /// written after it.
+    /// Like [`Self::purge`], does not wait for the disk, because openraft calls both from the task that sends heartbeats. Later
+    /// writes stay ordered after it.
     async fn truncate_after(&mut self, last_log_id: Option<LogIdOf<Types>>) -> io::Result<()> {
         let from = last_log_id.map_or(0, |last| last.index + 1);
         self.edit()?.log.split_off(&from);
         let remove = Some((Bound::Included(from), Bound::Unbounded));
-        self.disk.hand_over(Change { remove, ..Change::default() }).await.map(drop)
+        self.disk.enqueue(Change { remove, ..Change::default() }).await.map(drop)
     }
 
     async fn purge(&mut self, log_id: LogIdOf<Types>) -> io::Result<()> {
@@ -167,28 +165,26 @@ impl RaftLogStorage<Types> for LogStore {
         }
         let mut change = Change::record(PURGED, encode(&log_id)?);
         change.remove = Some((Bound::Unbounded, Bound::Included(log_id.index)));
-        self.disk.hand_over(change).await.map(drop)
+        self.disk.enqueue(change).await.map(drop)
     }
 }
-
-// === impl Mirror ===
 
 impl Mirror {
     /// Entries must be consecutive, and begin where the purged ones end.
     fn check(&self) -> io::Result<()> {
-        let mut before = self.purged.map(|purged| purged.index);
+        let mut previous = self.purged.map(|purged| purged.index);
         for (index, (id, _)) in &self.log {
-            if id.index != *index || before.is_some_and(|before| before.checked_add(1) != Some(*index)) {
-                let why =
+            if id.index != *index || previous.is_some_and(|previous| previous.checked_add(1) != Some(*index)) {
+                let reason =
                     format!("the Raft log has a hole before entry {index}: this directory is damaged; join as a new member");
-                return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+                return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
             }
-            before = Some(*index);
+            previous = Some(*index);
         }
         Ok(())
     }
 }
 
-fn entry(index: u64, bytes: &[u8]) -> io::Result<Entry> {
+fn decode_entry(index: u64, bytes: &[u8]) -> io::Result<Entry> {
     decode(&format!("log entry {index}"), bytes)
 }

@@ -23,12 +23,11 @@ const SNAPSHOT: &str = "snapshot";
 
 /// The state after the newest entry that this agent applied.
 #[derive(Clone, Debug, Default)]
-pub struct Agreed {
+pub struct AppliedState {
     /// Index of that entry; 0 before the first.
     pub index: u64,
     /// Raft term of that entry.
     pub term: u64,
-    /// The state.
     pub state: Arc<ClusterState>,
 }
 
@@ -39,11 +38,11 @@ pub(crate) struct Machine {
     applied: Option<LogId>,
     membership: StoredMembership,
     state: Arc<ClusterState>,
-    agreed: watch::Sender<Agreed>,
+    published: watch::Sender<AppliedState>,
     snapshot: Arc<Mutex<Option<StoredSnapshot>>>,
 }
 
-/// Makes a snapshot of the state at one instant.
+/// Builds a snapshot of the state at one log position.
 pub(crate) struct Builder {
     disk: Arc<Disk>,
     meta: SnapshotMeta,
@@ -51,7 +50,6 @@ pub(crate) struct Builder {
     snapshot: Arc<Mutex<Option<StoredSnapshot>>>,
 }
 
-/// A snapshot as it is stored.
 #[derive(Clone, Serialize, Deserialize)]
 struct StoredSnapshot {
     meta: SnapshotMeta,
@@ -59,20 +57,18 @@ struct StoredSnapshot {
     data: String,
 }
 
-// === impl Machine ===
-
 impl Machine {
-    /// The state machine as the file held it, and the channel on which each new state appears.
-    pub(crate) fn new(disk: Arc<Disk>, contents: &Contents) -> io::Result<(Self, watch::Receiver<Agreed>)> {
-        let kept = contents.meta.get(SNAPSHOT).map(|bytes| decode(SNAPSHOT, bytes)).transpose()?;
-        let (agreed, receiver) = watch::channel(Agreed::default());
+    /// Loads the stored snapshot. Also returns the channel that publishes each new state.
+    pub(crate) fn new(disk: Arc<Disk>, contents: &Contents) -> io::Result<(Self, watch::Receiver<AppliedState>)> {
+        let stored = contents.meta.get(SNAPSHOT).map(|bytes| decode(SNAPSHOT, bytes)).transpose()?;
+        let (published, receiver) = watch::channel(AppliedState::default());
         let machine = Self {
             disk,
             applied: None,
             membership: StoredMembership::default(),
             state: Arc::default(),
-            agreed,
-            snapshot: Arc::new(Mutex::new(kept)),
+            published,
+            snapshot: Arc::new(Mutex::new(stored)),
         };
         Ok((machine, receiver))
     }
@@ -97,13 +93,13 @@ impl Machine {
     fn publish(&self) {
         let (index, term) = self.applied.map_or((0, 0), |id| (id.index, id.leader_id.term));
         // A restarted Raft instance replays its log, and the agent must not see the state go back.
-        if index >= self.agreed.borrow().index {
-            self.agreed.send_replace(Agreed { index, term, state: Arc::clone(&self.state) });
+        if index >= self.published.borrow().index {
+            self.published.send_replace(AppliedState { index, term, state: Arc::clone(&self.state) });
         }
     }
 
     pub(crate) fn has_clones(&self) -> bool {
-        self.agreed.sender_count() > 1
+        self.published.sender_count() > 1
     }
 }
 
@@ -121,7 +117,7 @@ impl RaftStateMachine<Types> for Machine {
     {
         while let Some((entry, responder)) = entries.try_next().await? {
             let applied = self.apply_entry(entry);
-            // First the new state, then the answer: a proposer that was answered finds the state changed.
+            // Publishes before replying, so that the proposer sees the new state.
             self.publish();
             if let Some(responder) = responder {
                 responder.send(applied);
@@ -143,8 +139,8 @@ impl RaftStateMachine<Types> for Machine {
         let data = String::from_utf8(snapshot).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         let state = serde_json::from_str(&data)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("decode a snapshot: {error}")))?;
-        let kept = StoredSnapshot { meta: meta.clone(), data };
-        keep(&self.disk, &self.snapshot, kept).await?;
+        let stored = StoredSnapshot { meta: meta.clone(), data };
+        save_snapshot(&self.disk, &self.snapshot, stored).await?;
         self.state = Arc::new(state);
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
@@ -153,12 +149,10 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, Vec<u8>>>> {
-        let kept = self.snapshot.lock().await.clone();
-        Ok(kept.map(|kept| Snapshot { meta: kept.meta, snapshot: kept.data.into_bytes() }))
+        let stored = self.snapshot.lock().await.clone();
+        Ok(stored.map(|stored| Snapshot { meta: stored.meta, snapshot: stored.data.into_bytes() }))
     }
 }
-
-// === impl Builder ===
 
 impl RaftSnapshotBuilder<Types> for Builder {
     type SnapshotData = Vec<u8>;
@@ -166,21 +160,21 @@ impl RaftSnapshotBuilder<Types> for Builder {
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, Vec<u8>>> {
         let data = serde_json::to_string(&*self.state).map_err(io::Error::other)?;
         let snapshot = Snapshot { meta: self.meta.clone(), snapshot: data.clone().into_bytes() };
-        keep(&self.disk, &self.snapshot, StoredSnapshot { meta: self.meta.clone(), data }).await?;
+        save_snapshot(&self.disk, &self.snapshot, StoredSnapshot { meta: self.meta.clone(), data }).await?;
         Ok(snapshot)
     }
 }
 
-/// Keeps a snapshot, unless a newer one was kept meanwhile.
-async fn keep(disk: &Disk, slot: &Mutex<Option<StoredSnapshot>>, kept: StoredSnapshot) -> io::Result<()> {
-    let bytes = encode(&kept)?;
+/// Does nothing if a newer snapshot was saved meanwhile.
+async fn save_snapshot(disk: &Disk, slot: &Mutex<Option<StoredSnapshot>>, stored: StoredSnapshot) -> io::Result<()> {
+    let bytes = encode(&stored)?;
     let mut slot = slot.lock().await;
-    if slot.as_ref().is_some_and(|other| other.meta.last_log_id > kept.meta.last_log_id) {
+    if slot.as_ref().is_some_and(|other| other.meta.last_log_id > stored.meta.last_log_id) {
         return Ok(());
     }
-    // Under the lock: two snapshots reach the disk in the order in which they were kept, and the log is purged after both.
-    let written = disk.hand_over(Change::record(SNAPSHOT, bytes)).await?;
-    *slot = Some(kept);
+    // Queued under the lock, so that snapshots reach the disk in order and the log is purged only after them.
+    let written = disk.enqueue(Change::record(SNAPSHOT, bytes)).await?;
+    *slot = Some(stored);
     drop(slot);
     written.await
 }

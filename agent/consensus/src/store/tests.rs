@@ -28,17 +28,17 @@ use crate::peer::{AddressBook, Peers};
 use crate::raft::{Entry, LogId, Raft, Types};
 use crate::tls::{Tls, certs};
 
-/// A disk that can be told to fail or to stall.
+/// Makes the test disk fail or stall.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Trouble {
+pub(crate) struct DiskFaults {
     fails: Arc<AtomicBool>,
     pub(crate) stall_ms: Arc<AtomicU64>,
 }
 
 #[derive(Debug)]
-struct Faulty(InMemoryBackend, Trouble);
+struct FaultyBackend(InMemoryBackend, DiskFaults);
 
-impl StorageBackend for Faulty {
+impl StorageBackend for FaultyBackend {
     fn len(&self) -> Result<u64, io::Error> {
         self.0.len()
     }
@@ -64,15 +64,15 @@ impl StorageBackend for Faulty {
     }
 }
 
-pub(crate) fn faulty() -> (Trouble, LogStore, Machine, Arc<Disk>) {
-    let trouble = Trouble::default();
-    let backend = Faulty(InMemoryBackend::new(), trouble.clone());
+pub(crate) fn faulty_store() -> (DiskFaults, LogStore, Machine, Arc<Disk>) {
+    let faults = DiskFaults::default();
+    let backend = FaultyBackend(InMemoryBackend::new(), faults.clone());
     let database = redb::Builder::new().create_with_backend(backend).unwrap();
     let (disk, contents) = Disk::start(database).unwrap();
     let disk = Arc::new(disk);
     let log = LogStore::new(Arc::clone(&disk), &contents).unwrap();
     let (machine, _) = Machine::new(Arc::clone(&disk), &contents).unwrap();
-    (trouble, log, machine, disk)
+    (faults, log, machine, disk)
 }
 
 struct Builder;
@@ -106,7 +106,7 @@ fn an_interrupted_creation_is_repeated_but_a_damaged_log_is_never_replaced() {
 }
 
 #[test]
-fn a_second_opener_of_the_same_directory_is_told_so() {
+fn second_open_of_a_directory_fails_as_in_use() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("raft.redb");
     let (disk, _) = Disk::open(&path).unwrap();
@@ -118,62 +118,62 @@ fn a_second_opener_of_the_same_directory_is_told_so() {
 }
 
 #[tokio::test]
-async fn a_stalled_disk_stalls_no_reader_and_no_appender() {
-    let (trouble, mut log, _, disk) = faulty();
-    trouble.stall_ms.store(3_000, Ordering::SeqCst);
+async fn stalled_disk_does_not_block_reads_or_appends() {
+    let (faults, mut log, _, disk) = faulty_store();
+    faults.stall_ms.store(3_000, Ordering::SeqCst);
     let (sender, receiver) = Types::oneshot();
-    let begin = Instant::now();
+    let started = Instant::now();
     let leader = leader_id_std::LeaderId { term: 1_u64, voted_for: 1_u64 };
     let id = LogId::new(leader.to_committed(), 0);
     log.append([Entry::new_blank(id)], IOFlushed::signal(sender)).await.unwrap();
     assert_eq!(log.try_get_log_entries(0..1).await.unwrap().len(), 1);
-    assert_in_time!(begin.elapsed() < Duration::from_millis(2_000), "{:?}", begin.elapsed());
+    assert_in_time!(started.elapsed() < Duration::from_millis(2_000), "{:?}", started.elapsed());
     receiver.await.unwrap().unwrap();
-    assert!(begin.elapsed() >= Duration::from_millis(3_000));
-    trouble.stall_ms.store(0, Ordering::SeqCst);
+    assert!(started.elapsed() >= Duration::from_millis(3_000));
+    faults.stall_ms.store(0, Ordering::SeqCst);
     disk.close();
 }
 
 #[tokio::test]
-async fn a_stalled_disk_stalls_no_purge_and_no_truncation() {
-    let (trouble, mut log, _, disk) = faulty();
+async fn stalled_disk_does_not_block_purge_or_truncation() {
+    let (faults, mut log, _, disk) = faulty_store();
     let leader = leader_id_std::LeaderId { term: 1_u64, voted_for: 1_u64 };
     let id = |index| LogId::new(leader.to_committed(), index);
     let (sender, receiver) = Types::oneshot();
     log.append((0..9).map(|index| Entry::new_blank(id(index))), IOFlushed::signal(sender)).await.unwrap();
     receiver.await.unwrap().unwrap();
-    trouble.stall_ms.store(3_000, Ordering::SeqCst);
-    let begin = Instant::now();
+    faults.stall_ms.store(3_000, Ordering::SeqCst);
+    let started = Instant::now();
     log.truncate_after(Some(id(6))).await.unwrap();
     log.purge(id(3)).await.unwrap();
-    assert_in_time!(begin.elapsed() < Duration::from_millis(2_000), "{:?}", begin.elapsed());
+    assert_in_time!(started.elapsed() < Duration::from_millis(2_000), "{:?}", started.elapsed());
     assert_eq!(log.try_get_log_entries(0..9).await.unwrap().len(), 3);
-    trouble.stall_ms.store(0, Ordering::SeqCst);
+    faults.stall_ms.store(0, Ordering::SeqCst);
     disk.close();
 }
 
 #[tokio::test]
-async fn a_snapshot_is_shown_only_once_its_write_has_its_turn() {
-    let (trouble, _, mut machine, disk) = faulty();
-    trouble.stall_ms.store(1_000, Ordering::SeqCst);
-    // The queue is full, and the next writer waits for a place.
-    while let Ok(handed) = timeout(Duration::from_millis(20), disk.hand_over(Change::default())).await {
-        drop(handed.unwrap());
+async fn snapshot_is_visible_only_after_its_write_is_queued() {
+    let (faults, _, mut machine, disk) = faulty_store();
+    faults.stall_ms.store(1_000, Ordering::SeqCst);
+    // Fills the queue, so that the next writer must wait.
+    while let Ok(queued) = timeout(Duration::from_millis(20), disk.enqueue(Change::default())).await {
+        drop(queued.unwrap());
     }
     let mut builder = machine.get_snapshot_builder().await;
     let built = tokio::spawn(async move { builder.build_snapshot().await });
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let shown = timeout(Duration::from_millis(50), machine.get_current_snapshot()).await;
-    assert!(!matches!(shown, Ok(Ok(Some(_)))), "another snapshot could reach the disk before it");
-    trouble.stall_ms.store(0, Ordering::SeqCst);
+    let current = timeout(Duration::from_millis(50), machine.get_current_snapshot()).await;
+    assert!(!matches!(current, Ok(Ok(Some(_)))), "another snapshot could reach the disk before it");
+    faults.stall_ms.store(0, Ordering::SeqCst);
     built.await.unwrap().unwrap();
     assert!(machine.get_current_snapshot().await.unwrap().is_some());
     disk.close();
 }
 
 #[tokio::test]
-async fn a_failed_write_ends_raft_for_good() {
-    let (trouble, log, machine, disk) = faulty();
+async fn failed_write_stops_raft_permanently() {
+    let (faults, log, machine, disk) = faulty_store();
     let dir = tempfile::tempdir().unwrap();
     certs::create(dir.path(), "shop", &[(1, String::new())]).unwrap();
     let files = certs::files(dir.path(), MemberId(1));
@@ -187,7 +187,7 @@ async fn a_failed_write_ends_raft_for_good() {
     raft.wait(Some(Duration::from_secs(10))).current_leader(1, "alone").await.unwrap();
     raft.client_write(Command::Pause { paused: true }).await.unwrap();
 
-    trouble.fails.store(true, Ordering::SeqCst);
+    faults.fails.store(true, Ordering::SeqCst);
     let error = raft.client_write(Command::Pause { paused: true }).await.unwrap_err();
     assert!(matches!(error, RaftError::Fatal(_)), "{error}");
     let mut failure = disk.failure();
@@ -196,7 +196,7 @@ async fn a_failed_write_ends_raft_for_good() {
     assert!(raft.metrics().borrow_watched().running_state.is_err());
 
     // A disk that works again is not trusted again.
-    trouble.fails.store(false, Ordering::SeqCst);
+    faults.fails.store(false, Ordering::SeqCst);
     let mut log = log;
     let vote = log.read_vote().await.unwrap().unwrap();
     assert!(log.save_vote(&vote).await.is_err());

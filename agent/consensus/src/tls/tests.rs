@@ -6,7 +6,7 @@ use tempfile::TempDir;
 
 use super::{Holder, Tls, TlsError, certs};
 
-fn made(cluster: &str) -> TempDir {
+fn cert_dir(cluster: &str) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     certs::create(dir.path(), cluster, &[(1, String::new()), (2, "db-2.example".to_owned())]).unwrap();
     dir
@@ -18,7 +18,7 @@ fn load(ca: &Path, pair: &Path, cert: &str, key: &str) -> Result<Tls, TlsError> 
 
 #[test]
 fn certificates_name_cluster_and_member() {
-    let dir = made("shop");
+    let dir = cert_dir("shop");
     let tls = load(dir.path(), dir.path(), "m2.pem", "m2.key").unwrap();
     assert_eq!(tls.member(), Some(MemberId(2)));
     assert_eq!(tls.own().to_string(), "spiffe://regent/shop/2");
@@ -29,8 +29,8 @@ fn certificates_name_cluster_and_member() {
 }
 
 #[test]
-fn a_second_call_adds_members_and_changes_nothing_that_exists() {
-    let dir = made("shop");
+fn repeated_create_adds_members_and_keeps_existing_files() {
+    let dir = cert_dir("shop");
     let before = std::fs::read(dir.path().join("ca.pem")).unwrap();
     let first = std::fs::read(dir.path().join("m1.pem")).unwrap();
     certs::create(dir.path(), "shop", &[(1, String::new()), (3, "10.0.0.3".to_owned())]).unwrap();
@@ -40,8 +40,8 @@ fn a_second_call_adds_members_and_changes_nothing_that_exists() {
 }
 
 #[test]
-fn each_mistake_has_its_message() {
-    let (one, other) = (made("shop"), made("shop"));
+fn each_certificate_problem_has_its_own_error() {
+    let (one, other) = (cert_dir("shop"), cert_dir("shop"));
     let error = load(other.path(), one.path(), "m1.pem", "m1.key").err().unwrap();
     assert!(matches!(error, TlsError::WrongCa { .. }), "{error}");
     let error = load(one.path(), one.path(), "m1.pem", "m2.key").err().unwrap();
@@ -55,8 +55,8 @@ fn each_mistake_has_its_message() {
 }
 
 #[test]
-fn a_reload_takes_new_certificates_but_no_other_name() {
-    let dir = made("shop");
+fn reload_rejects_a_certificate_with_another_identity() {
+    let dir = cert_dir("shop");
     let tls = load(dir.path(), dir.path(), "m1.pem", "m1.key").unwrap();
     tls.reload().unwrap();
     for kind in ["pem", "key"] {
@@ -68,14 +68,14 @@ fn a_reload_takes_new_certificates_but_no_other_name() {
 
 #[test]
 fn an_agent_issues_its_own_certificate_for_the_id_it_has() {
-    let dir = made("shop");
+    let dir = cert_dir("shop");
     let issue = |ca: &Path, key: &Path, holder| Tls::issue(&ca.join("ca.pem"), &key.join("ca.key"), "shop", holder);
     let tls = issue(dir.path(), dir.path(), Holder::Member(MemberId(7))).unwrap();
     assert_eq!(tls.own().to_string(), "spiffe://regent/shop/7");
     tls.reload().unwrap();
-    let newcomer = issue(dir.path(), dir.path(), Holder::Newcomer).unwrap();
-    assert_eq!((newcomer.member(), newcomer.own().to_string().as_str()), (None, "spiffe://regent/shop/newcomer"));
-    let other = made("shop");
+    let joiner = issue(dir.path(), dir.path(), Holder::Newcomer).unwrap();
+    assert_eq!((joiner.member(), joiner.own().to_string().as_str()), (None, "spiffe://regent/shop/newcomer"));
+    let other = cert_dir("shop");
     let error = issue(dir.path(), other.path(), Holder::Newcomer).err().unwrap();
     assert!(error.to_string().contains("ca.key"), "{error}");
 }

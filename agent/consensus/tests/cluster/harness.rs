@@ -1,4 +1,4 @@
-//! A cluster whose every way between two members leads through a cable that a test can cut.
+//! A test cluster whose members connect through TCP proxies, which a test can partition or delay.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use regent_consensus::{Agreed, Consensus, Leadership, Options, PeerHandler, Timings, Tls, certs};
+use regent_consensus::{AppliedState, Consensus, Leadership, Options, PeerHandler, Timings, Tls, certs};
 use regent_core::message::{PeerReply, PeerRequest};
-use regent_core::state::{Command, Created, MemberInfo};
+use regent_core::state::{ClusterIdentity, Command, MemberInfo};
 use regent_core::{EngineKind, MemberId, Settings};
 use regent_testkit::InTime as _;
 use tempfile::TempDir;
@@ -20,14 +20,14 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 
-/// For whatever must happen; far longer than it takes on an idle machine.
-pub const SOON: Duration = Duration::from_secs(20);
+/// Far longer than any expected event takes on an idle machine.
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub const CLUSTER: &str = "shop";
 
 static NEXT_PORT: AtomicU16 = AtomicU16::new(23_000);
 
-/// Answers `MemberStatus` with its own id, and donates what it is told to.
+/// Answers `MemberStatus` with its own ID, and serves a clone of `chunks` chunks.
 pub struct Echo {
     pub id: MemberId,
     pub chunks: usize,
@@ -60,61 +60,61 @@ impl PeerHandler for Echo {
     }
 }
 
-/// A way from one member to another.
-pub struct Cable {
+/// Forwards the connections from one member to another.
+pub struct LinkProxy {
     address: SocketAddr,
-    whole: watch::Sender<bool>,
-    /// One way.
+    is_up: watch::Sender<bool>,
+    /// The one-way latency.
     delay: watch::Sender<Duration>,
 }
 
-impl Cable {
+impl LinkProxy {
     async fn new(to: SocketAddr) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (whole, state) = watch::channel(true);
-        let (delay, slow) = watch::channel(Duration::ZERO);
+        let (is_up, state) = watch::channel(true);
+        let (delay, latency) = watch::channel(Duration::ZERO);
         tokio::spawn(async move {
-            while let Ok((near, _)) = listener.accept().await {
-                let (mut state, slow) = (state.clone(), slow.clone());
+            while let Ok((client, _)) = listener.accept().await {
+                let (mut state, latency) = (state.clone(), latency.clone());
                 tokio::spawn(async move {
-                    // Cut, nothing is forwarded and nothing is closed, as in a partition.
-                    is(&mut state, true).await;
-                    // TCP's own way there and back.
-                    travel(&slow).await;
-                    travel(&slow).await;
-                    let Ok(far) = TcpStream::connect(to).await else { return };
-                    near.set_nodelay(true).unwrap();
-                    far.set_nodelay(true).unwrap();
-                    let ((from_near, to_near), (from_far, to_far)) = (near.into_split(), far.into_split());
+                    // While the link is down, nothing is forwarded and nothing is closed, as in a partition.
+                    wait_link(&mut state, true).await;
+                    // The round trip of the TCP handshake.
+                    simulate_latency(&latency).await;
+                    simulate_latency(&latency).await;
+                    let Ok(server) = TcpStream::connect(to).await else { return };
+                    client.set_nodelay(true).unwrap();
+                    server.set_nodelay(true).unwrap();
+                    let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
                     tokio::select! {
-                        () = forward(from_near, to_far, state.clone(), &slow) => {}
-                        () = forward(from_far, to_near, state.clone(), &slow) => {}
-                        () = is(&mut state, false) => {}
+                        () = forward(from_client, to_server, state.clone(), &latency) => {}
+                        () = forward(from_server, to_client, state.clone(), &latency) => {}
+                        () = wait_link(&mut state, false) => {}
                     }
-                    // Mended, the old connection is closed.
+                    // The old connection is closed only when the link is up again.
                     if !*state.borrow() {
-                        is(&mut state, true).await;
+                        wait_link(&mut state, true).await;
                     }
                 });
             }
         });
-        Self { address, whole, delay }
+        Self { address, is_up, delay }
     }
 }
 
-/// Ends when one side has closed, or the cable is cut. Every piece is written while the state is held: when
-/// [`Cluster::isolate`] has returned, nothing passes any more. (A select beside a copy lets what is there already pass.)
-async fn forward(mut from: OwnedReadHalf, to: OwnedWriteHalf, state: watch::Receiver<bool>, slow: &watch::Receiver<Duration>) {
+/// Ends when one side closes or the link goes down. Each write holds the state's lock, so nothing passes after
+/// [`Cluster::isolate`] returns. A `select!` around a copy would let buffered data through.
+async fn forward(mut from: OwnedReadHalf, to: OwnedWriteHalf, state: watch::Receiver<bool>, latency: &watch::Receiver<Duration>) {
     let mut buffer = vec![0; 1 << 16];
     loop {
         let Ok(size @ 1..) = from.read(&mut buffer).await else { return };
-        travel(slow).await;
+        simulate_latency(latency).await;
         let mut rest = &buffer[..size];
         while !rest.is_empty() {
             let Ok(()) = to.writable().await else { return };
-            let whole = state.borrow();
-            if !*whole {
+            let is_up = state.borrow();
+            if !*is_up {
                 return;
             }
             match to.try_write(rest) {
@@ -126,15 +126,15 @@ async fn forward(mut from: OwnedReadHalf, to: OwnedWriteHalf, state: watch::Rece
     }
 }
 
-async fn travel(slow: &watch::Receiver<Duration>) {
-    let delay = *slow.borrow();
+async fn simulate_latency(latency: &watch::Receiver<Duration>) {
+    let delay = *latency.borrow();
     if !delay.is_zero() {
         tokio::time::sleep(delay).await;
     }
 }
 
-async fn is(state: &mut watch::Receiver<bool>, wanted: bool) {
-    let _ = state.wait_for(|whole| *whole == wanted).await;
+async fn wait_link(state: &mut watch::Receiver<bool>, condition: bool) {
+    let _ = state.wait_for(|is_up| *is_up == condition).await;
 }
 
 pub struct Cluster {
@@ -142,20 +142,20 @@ pub struct Cluster {
     pub members: BTreeMap<u64, Consensus>,
     pub timings: Timings,
     addresses: BTreeMap<u64, SocketAddr>,
-    cables: BTreeMap<(u64, u64), Cable>,
-    /// The certificates that were handed out last, by member.
+    links: BTreeMap<(u64, u64), LinkProxy>,
+    /// The certificates of each member's last start.
     tls: Mutex<BTreeMap<u64, Tls>>,
 }
 
 impl Cluster {
-    /// Members 1 to `size`, of which all are started and the first `voters` are the cluster. The leader stays: a busy machine
-    /// stands still for longer than a usual election time-out, not for these seconds.
+    /// Starts members 1 to `size`. The first `voters` of them form the cluster. The election timeout is several seconds, so that
+    /// stalls of a busy machine do not change the leader.
     pub async fn new(size: u64, voters: u64) -> Self {
         Self::with(Settings::with_lease(20_000), size, voters).await
     }
 
-    /// The same with the usual time-outs, for tests in which leaders change. They may change at any time then.
-    pub async fn electing(size: u64, voters: u64) -> Self {
+    /// Uses the default timeouts, for tests of leader changes. The leader may then change at any time.
+    pub async fn with_elections(size: u64, voters: u64) -> Self {
         Self::with(Settings::default(), size, voters).await
     }
 
@@ -167,14 +167,14 @@ impl Cluster {
         for id in 1..=size {
             addresses.insert(id, free_port().await);
         }
-        let mut cables = BTreeMap::new();
+        let mut links = BTreeMap::new();
         for from in 1..=size {
             for to in (1..=size).filter(|to| *to != from) {
-                cables.insert((from, to), Cable::new(addresses[&to]).await);
+                links.insert((from, to), LinkProxy::new(addresses[&to]).await);
             }
         }
         let timings = Timings::of(&settings);
-        let mut cluster = Self { dir, members: BTreeMap::new(), timings, addresses, cables, tls: Mutex::default() };
+        let mut cluster = Self { dir, members: BTreeMap::new(), timings, addresses, links, tls: Mutex::default() };
         for id in 1..=size {
             cluster.start(id).await;
         }
@@ -196,13 +196,13 @@ impl Cluster {
 
     pub fn options(&self, id: u64) -> Options {
         let tls = self.tls(id);
-        let near = self.cables.iter().filter(|((from, _), _)| *from == id);
+        let outgoing = self.links.iter().filter(|((from, _), _)| *from == id);
         Options {
             id: MemberId(id),
             admitted: true,
             cluster: CLUSTER.to_owned(),
             raft_dir: self.dir.path().join(format!("raft-{id}")),
-            peers: near.map(|((_, to), cable)| (MemberId(*to), cable.address.to_string())).collect(),
+            peers: outgoing.map(|((_, to), link)| (MemberId(*to), link.address.to_string())).collect(),
             timings: self.timings,
             tls,
             listen: self.addresses[&id],
@@ -225,23 +225,23 @@ impl Cluster {
         self.members.remove(&id).unwrap().shutdown().await;
     }
 
-    /// From here on every way takes so long, in each direction.
+    /// Sets the one-way latency of all links.
     pub fn delay(&self, delay: Duration) {
-        for cable in self.cables.values() {
-            cable.delay.send_replace(delay);
+        for link in self.links.values() {
+            link.delay.send_replace(delay);
         }
     }
 
-    /// Cuts or mends all ways from and to a member.
+    /// Cuts or restores all links of a member.
     pub fn isolate(&self, id: u64, cut: bool) {
-        for ((from, to), cable) in &self.cables {
+        for ((from, to), link) in &self.links {
             if *from == id || *to == id {
-                cable.whole.send_replace(!cut);
+                link.is_up.send_replace(!cut);
             }
         }
     }
 
-    /// Waits until all running members know the same leader, and it knows itself.
+    /// Waits until all running members agree on the leader, and the leader is established.
     pub async fn leader(&self) -> u64 {
         self.leader_among(&self.members.keys().copied().collect::<Vec<_>>()).await
     }
@@ -249,20 +249,21 @@ impl Cluster {
     pub async fn leader_among(&self, ids: &[u64]) -> u64 {
         let agreed = async {
             loop {
-                let leader = wait_leadership(&self.members[&ids[0]], |seen| seen.leader.is_some()).await.leader.unwrap();
-                let mut all = ids.contains(&leader.0);
+                let leader = wait_leadership(&self.members[&ids[0]], |view| view.leader.is_some()).await.leader.unwrap();
+                let mut all_agree = ids.contains(&leader.0);
                 for id in ids {
-                    let own = *id == leader.0;
-                    let wait = wait_leadership(&self.members[id], |seen| seen.leader == Some(leader) && (!own || seen.is_leader));
-                    all &= tokio::time::timeout(Duration::from_millis(300), wait).await.is_ok();
+                    let is_leader = *id == leader.0;
+                    let wait =
+                        wait_leadership(&self.members[id], |view| view.leader == Some(leader) && (!is_leader || view.is_leader));
+                    all_agree &= tokio::time::timeout(Duration::from_millis(300), wait).await.is_ok();
                 }
-                if all {
+                if all_agree {
                     return leader.0;
                 }
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(SOON, agreed).await.in_time("a leader that all know")
+        tokio::time::timeout(TIMEOUT, agreed).await.in_time("a leader that all know")
     }
 
     /// The leader, once a majority has confirmed it; its state is the newest then.
@@ -270,12 +271,12 @@ impl Cluster {
         let confirmed = async {
             loop {
                 let leader = self.leader().await;
-                if self.member(leader).read_index(SOON).await.is_ok() {
+                if self.member(leader).read_index(TIMEOUT).await.is_ok() {
                     return leader;
                 }
             }
         };
-        tokio::time::timeout(2 * SOON, confirmed).await.in_time("a leader that a majority confirms")
+        tokio::time::timeout(2 * TIMEOUT, confirmed).await.in_time("a leader that a majority confirms")
     }
 
     pub fn member(&self, id: u64) -> &Consensus {
@@ -289,7 +290,7 @@ impl Cluster {
 
     pub async fn create(&self) {
         let any = self.members.values().next().unwrap();
-        assert!(any.propose(create(self.addresses.len() as u64), SOON).await.unwrap().is_done());
+        assert!(any.propose(create(self.addresses.len() as u64), TIMEOUT).await.unwrap().is_done());
     }
 
     pub async fn shutdown(self) {
@@ -316,22 +317,22 @@ pub async fn free_port() -> SocketAddr {
     }
 }
 
-pub async fn wait_leadership(member: &Consensus, mut wanted: impl FnMut(&Leadership) -> bool) -> Leadership {
+pub async fn wait_leadership(member: &Consensus, mut condition: impl FnMut(&Leadership) -> bool) -> Leadership {
     let mut leadership = member.leadership();
-    let found = tokio::time::timeout(SOON, leadership.wait_for(|seen| wanted(seen))).await;
+    let found = tokio::time::timeout(TIMEOUT, leadership.wait_for(|view| condition(view))).await;
     *found.in_time("the expected leadership").unwrap()
 }
 
-pub async fn wait_state(member: &Consensus, mut wanted: impl FnMut(&Agreed) -> bool) -> Agreed {
+pub async fn wait_state(member: &Consensus, mut condition: impl FnMut(&AppliedState) -> bool) -> AppliedState {
     let mut state = member.state();
-    let found = tokio::time::timeout(SOON, state.wait_for(|seen| wanted(seen))).await;
+    let found = tokio::time::timeout(TIMEOUT, state.wait_for(|view| condition(view))).await;
     found.in_time("the expected state").unwrap().clone()
 }
 
 pub fn create(size: u64) -> Command {
     let info = |id: u64| MemberInfo { name: format!("db-{id}"), ..MemberInfo::default() };
     Command::Create {
-        created: Created {
+        created: ClusterIdentity {
             name: CLUSTER.to_owned(),
             cluster_id: "c0ffee".to_owned(),
             generation: 1,

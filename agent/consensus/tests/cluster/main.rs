@@ -2,12 +2,12 @@
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, unreachable_pub)]
 
-mod alone;
-mod figures;
-mod hang_up;
+mod access;
+mod disconnect;
 mod harness;
-mod keys;
+mod latency;
 mod leadership;
 mod membership;
+mod quorum_loss;
 mod restart;
-mod strangers;
+mod transport;

@@ -1,4 +1,4 @@
-//! The first primary of a cluster: the one member with data, or, when all are empty, the lowest id initialises.
+//! Selects a cluster's first primary: the member with data. If all are empty, the lowest ID initialises a database.
 
 use std::time::Duration;
 
@@ -6,28 +6,25 @@ use super::{Coordinator, Output};
 use crate::ids::{Epoch, MemberId};
 use crate::message::{Order, Report, ServerStatus};
 use crate::position::Position;
-use crate::state::{AppointReason, Appointment, Command};
+use crate::state::{Command, PromotionDecision, PromotionReason};
 use crate::time::Clocks;
 
-/// An order to initialise is sent again after this.
-const INITIALISE_AGAIN: Duration = Duration::from_secs(2);
-
-// === impl Coordinator ===
+const INITIALISE_RETRY: Duration = Duration::from_secs(2);
 
 impl Coordinator {
-    /// Waits for a report of *every* database member, so that no data are overlooked, then appoints.
+    /// Waits for a report from *every* database member, so that no data are overlooked, then promotes one.
     pub(super) fn bootstrap(&mut self, now: Clocks) {
-        let members: Vec<MemberId> = self.state.staying_databases().map(|(id, _)| id).collect();
-        let silent: Vec<String> = members
+        let members: Vec<MemberId> = self.state.active_databases().map(|(id, _)| id).collect();
+        let missing: Vec<String> = members
             .iter()
             .filter(|id| self.fresh_report(now, **id).is_none_or(|report| report.server == ServerStatus::Unknown))
             .map(ToString::to_string)
             .collect();
-        if !silent.is_empty() {
-            self.status = format!("bootstrap: waiting for {}", silent.join(", "));
+        if !missing.is_empty() {
+            self.status = format!("bootstrap: waiting for {}", missing.join(", "));
             return;
         }
-        if self.replacement.is_some() || self.initialise_sent.is_some_and(|at| now.at_least_since(at) < INITIALISE_AGAIN) {
+        if self.replacement.is_some() || self.initialise_sent.is_some_and(|at| now.at_least_since(at) < INITIALISE_RETRY) {
             return;
         }
         let report = |id: &MemberId| self.fresh_report(now, *id);
@@ -41,12 +38,12 @@ impl Coordinator {
                     self.out.push_back(Output::Send { to: first, order: Order::Initialise { ballot: self.ballot } });
                 }
             }
-            _ => self.appoint_first(now, &with_data),
+            _ => self.promote_first(now, &with_data),
         }
     }
 
-    /// Among members with data the one that contains all others; when their histories have parted, a person must choose.
-    fn appoint_first(&mut self, now: Clocks, with_data: &[MemberId]) {
+    /// Promotes the member whose position contains all others. If the histories have diverged, the operator must choose.
+    fn promote_first(&mut self, now: Clocks, with_data: &[MemberId]) {
         let reports: Vec<(MemberId, Report)> =
             with_data.iter().filter_map(|id| Some((*id, self.fresh_report(now, *id)?.clone()))).collect();
         let known: Vec<(MemberId, &Report, &Position)> =
@@ -57,13 +54,13 @@ impl Coordinator {
             self.status = format!("bootstrap: waiting for the servers that have data: {silent}");
             return;
         }
-        let foreign = known.iter().any(|(_, report, _)| report.system_id != known[0].1.system_id);
-        let best = known.iter().filter(|_| !foreign).find(|(_, _, mine)| known.iter().all(|(_, _, other)| mine.contains(other)));
+        let ids_differ = known.iter().any(|(_, report, _)| report.system_id != known[0].1.system_id);
+        let best = known.iter().filter(|_| !ids_differ).find(|(_, _, own)| known.iter().all(|(_, _, other)| own.contains(other)));
         let Some((member, report, position)) = best else {
             self.status = "bootstrap: members hold data of different histories; empty the wrong data directories".to_owned();
             return;
         };
-        let appointment = Appointment {
+        let promotion = PromotionDecision {
             member: *member,
             epoch: Epoch(0),
             sync_version: self.state.sync.version,
@@ -71,7 +68,7 @@ impl Coordinator {
             origin: report.origin.clone(),
             system_id: report.system_id.clone(),
             answered: std::collections::BTreeSet::new(),
-            reason: AppointReason::Bootstrap,
+            reason: PromotionReason::Bootstrap,
             why: "first start".to_owned(),
             in_vain: 0,
             at_ms: self.wall_ms,
@@ -82,6 +79,6 @@ impl Coordinator {
         };
         self.initialise_sent = Some(now);
         self.log(format!("bootstrap: promoting {member}"));
-        self.propose(Command::Appoint(appointment));
+        self.propose(Command::Appoint(promotion));
     }
 }

@@ -6,7 +6,7 @@ use crate::ids::{Ballot, MemberId};
 use crate::message::{Answer, Notice, Order, Renew, RenewReply};
 use crate::state::{Applied, ClusterState, Command as Proposal};
 
-/// What happens to a coordinator.
+/// An event for the coordinator.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// Time passed; the wall clock is for the history only.
@@ -16,74 +16,57 @@ pub enum Input {
     },
     /// A newer state was applied.
     State(Arc<ClusterState>),
-    /// A report, and maybe a request for a lease; `token` goes into the reply.
+    /// A report, possibly with a lease request.
     Renew {
         /// Returned in the reply.
         token: u64,
-        /// The renewal.
         renew: Box<Renew>,
     },
     /// A read-index round has ended.
     ReadDone {
-        /// Which.
         id: u64,
         /// Whether a majority confirmed it.
         ok: bool,
     },
-    /// News of a member.
+    /// An urgent notification from a member.
     Notice(Notice),
     /// Answer to an order; `None`: unreachable, or no answer in time.
     Answered {
-        /// By whom.
         from: MemberId,
         /// The order's ballot.
         ballot: Ballot,
-        /// The answer.
         answer: Option<Answer>,
     },
     /// A proposal has ended; `None`: outcome unknown.
-    Proposed {
-        /// Its number.
-        id: u64,
-        /// What became of it.
-        applied: Option<Applied>,
-    },
+    Proposed { id: u64, applied: Option<Applied> },
 }
 
-/// What a coordinator wants done.
+/// An action that the coordinator asks the runtime to perform.
 #[derive(Clone, Debug)]
 pub enum Output {
     /// Start a read-index round.
     Read {
-        /// Its number.
         id: u64,
     },
     /// Answer a renewal.
     Reply {
         /// The renewal's token.
         token: u64,
-        /// The answer.
         reply: RenewReply,
     },
-    /// Send an order.
     Send {
-        /// To whom.
         to: MemberId,
-        /// What.
         order: Order,
     },
     /// Propose to Raft, as leader.
     Propose {
-        /// Its number.
         id: u64,
-        /// What.
         proposal: Box<Proposal>,
     },
-    /// Hand the Raft leadership over.
+    /// Transfer the Raft leadership.
     Transfer {
-        /// To whom.
         to: MemberId,
     },
-    /// One line for the log: a decision.
+    /// Log a decision.
     Log(String),
 }

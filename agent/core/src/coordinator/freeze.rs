@@ -2,90 +2,86 @@
 
 use std::collections::BTreeSet;
 
-use super::choice::enough;
-use super::replacement::{ASK_AGAIN, Answered, Replacement, Stage};
+use super::choice::enough_answers;
+use super::replacement::{ORDER_RETRY, Replacement, Stage, TimedAnswer};
 use super::{Coordinator, Output};
 use crate::ClusterState;
 use crate::ids::{Ballot, MemberId};
-use crate::message::{Answer, FrozenAnswer, Order, Unfit};
+use crate::message::{Answer, FrozenAnswer, Ineligible, Order};
 use crate::state::SyncMode;
 use crate::time::Clocks;
 
-// === impl Replacement ===
-
 impl Replacement {
-    /// What a member once said that it holds counts on: it may have been acknowledged.
-    fn note(&mut self, now: Clocks, from: MemberId, mut answer: FrozenAnswer) {
-        if let Some(before) = self.answers.get(&from).map(|answered| &answered.answer.position)
-            && answer.memory.is_whole()
+    /// A higher position from the member's earlier answer still counts, because it may have been acknowledged.
+    fn record_answer(&mut self, now: Clocks, from: MemberId, mut answer: FrozenAnswer) {
+        if let Some(before) = self.answers.get(&from).map(|timed| &timed.answer.position)
+            && answer.memory.is_intact()
             && !answer.position.contains(before)
         {
-            answer.unfit = Some(Unfit::For(format!("its position went back from {before} to {}", answer.position)));
+            answer.unfit = Some(Ineligible::For(format!("its position went back from {before} to {}", answer.position)));
             answer.position.clone_from(before);
         }
-        self.answers.insert(from, Answered { at: now, is_last_word: true, answer });
+        self.answers.insert(from, TimedAnswer { at: now, is_current: true, answer });
     }
 
-    /// Whose answers count: not of those that may have forgotten what they acknowledged.
+    /// The members whose answers count. It excludes those that may have lost acknowledged writes in a reboot.
     pub(super) fn counted(&self) -> BTreeSet<MemberId> {
-        self.answers.iter().filter(|(_, answered)| answered.answer.memory.is_whole()).map(|(id, _)| *id).collect()
+        self.answers.iter().filter(|(_, timed)| timed.answer.memory.is_intact()).map(|(id, _)| *id).collect()
     }
 
-    pub(super) fn applies(&self, id: MemberId) -> bool {
-        self.answers.get(&id).is_some_and(|answered| answered.answer.unfit == Some(Unfit::Applies))
+    pub(super) fn is_applying(&self, id: MemberId) -> bool {
+        self.answers.get(&id).is_some_and(|timed| timed.answer.unfit == Some(Ineligible::Applies))
     }
 }
 
-// === impl Coordinator ===
-
 impl Coordinator {
-    /// Sends the freeze to every database member that may answer; again to those that have not, or were not fit yet.
-    pub(super) fn ask(&mut self, now: Clocks) {
+    /// Sends the freeze to every replica, and repeats it for those that have not answered or were not eligible yet.
+    pub(super) fn send_freeze(&mut self, now: Clocks) {
         let Some(replacement) = self.replacement.as_mut() else { return };
         let Replacement { ballot, epoch, forced, .. } = *replacement;
-        let order = Order::Freeze { ballot, epoch, reach: replacement.reach.clone(), forced };
+        let order = Order::Freeze { ballot, epoch, reach: replacement.final_position.clone(), forced };
         for (id, _) in self.state.databases().filter(|(id, _)| *id != replacement.former) {
             let answered = replacement.answers.get(&id).is_some_and(|answered| answered.answer.unfit.is_none());
-            let waits = replacement.asked.get(&id).is_some_and(|at| now.at_least_since(*at) < ASK_AGAIN);
-            if !answered && !waits {
-                replacement.asked.insert(id, now);
-                replacement.answers.entry(id).and_modify(|answered| answered.is_last_word = false);
+            let just_sent = replacement.freeze_sent.get(&id).is_some_and(|at| now.at_least_since(*at) < ORDER_RETRY);
+            if !answered && !just_sent {
+                replacement.freeze_sent.insert(id, now);
+                replacement.answers.entry(id).and_modify(|answered| answered.is_current = false);
                 self.out.push_back(Output::Send { to: id, order: order.clone() });
             }
         }
     }
 
-    /// Whoever has just said that it still applies is to wait on, for the moment at which it is done counts; unless another one is appointed by
-    /// that answer, whose commits would wait for the end of this freeze.
-    pub(super) fn ask_on(&mut self, now: Clocks) {
+    /// Immediately asks again each member that is still applying, to learn the moment when it finishes. Skipped once another
+    /// member is being promoted, because its commits would wait for the repeated freeze to end.
+    pub(super) fn poll_appliers(&mut self, now: Clocks) {
         let Some(replacement) = self.replacement.as_mut().filter(|replacement| replacement.stage == Stage::Freezing) else {
             return;
         };
-        let is_due = |answered: &Answered| answered.is_last_word && answered.answer.unfit == Some(Unfit::Applies);
+        let is_due = |timed: &TimedAnswer| timed.is_current && timed.answer.unfit == Some(Ineligible::Applies);
         if replacement.answers.values().any(is_due) {
-            replacement.asked.retain(|id, _| !replacement.answers.get(id).is_some_and(is_due));
-            self.ask(now);
+            replacement.freeze_sent.retain(|id, _| !replacement.answers.get(id).is_some_and(is_due));
+            self.send_freeze(now);
         }
     }
 
-    pub(super) fn answered(&mut self, now: Clocks, from: MemberId, ballot: Ballot, answer: Option<Answer>) {
+    pub(super) fn on_answer(&mut self, now: Clocks, from: MemberId, ballot: Ballot, answer: Option<Answer>) {
         let Some(replacement) = self.replacement.as_mut().filter(|replacement| replacement.ballot == ballot) else { return };
         match answer {
-            // What it holds says nothing of what was acknowledged since the restore.
+            // Its position says nothing about the writes acknowledged since the restore.
             Some(Answer::Frozen(frozen)) if !replacement.forced && may_have_other_data(&self.state, from, &frozen) => {
                 replacement.refused.insert(from, "its data predate a restore".to_owned());
             }
             Some(Answer::Frozen(frozen)) if frozen.ballot == ballot && frozen.epoch == replacement.epoch => {
                 replacement.refused.remove(&from);
-                replacement.note(now, from, *frozen);
+                replacement.record_answer(now, from, *frozen);
                 let answered = replacement.counted();
-                if self.state.sync.mode == SyncMode::Sync && enough(&self.state, &answered) {
-                    replacement.mark("freeze", now);
+                if self.state.sync.mode == SyncMode::Sync && enough_answers(&self.state, &answered) {
+                    replacement.end_phase("freeze", now);
                 }
             }
-            Some(Answer::Vacated { epoch, position }) if from == replacement.former => self.note_vacated(now, epoch, position),
+            Some(Answer::Vacated { epoch, position }) if from == replacement.former => self.on_vacated(now, epoch, position),
             Some(Answer::Refused { reason }) if from == replacement.former && replacement.stage == Stage::Demoting => {
-                self.end_switchover(now, &format!("{from} refused: {reason}"));
+                self.abort_switchover(now, &format!("{from} refused: {reason}"));
             }
             Some(Answer::Refused { reason }) => {
                 replacement.refused.insert(from, reason);
@@ -97,6 +93,7 @@ impl Coordinator {
 
 /// A rollback reuses an incarnation's number, so a replica's claim to it counts only once it has been recloned since.
 fn may_have_other_data(state: &ClusterState, member: MemberId, frozen: &FrozenAnswer) -> bool {
-    let predates_rollback = frozen.lives.is_some_and(|lives| lives < state.rolled_back) && !state.names(member, state.epoch);
+    let predates_rollback =
+        frozen.lives.is_some_and(|lives| lives < state.rolled_back) && !state.is_primary_in(member, state.epoch);
     predates_rollback || frozen.life.is_some_and(|life| life != state.life)
 }

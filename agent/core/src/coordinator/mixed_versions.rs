@@ -5,17 +5,15 @@
 
 use super::Coordinator;
 use crate::ids::MemberId;
-use crate::versions::left_behind;
-
-// === impl Coordinator ===
+use crate::versions::outdated_replica;
 
 impl Coordinator {
-    /// Who could not follow `member` if it replaced `former`, for people. Members that never told their version are no obstacle.
-    pub(super) fn outrun(&self, member: MemberId, former: MemberId) -> Option<String> {
+    /// Describes a member too old to replicate from `member` if that replaced `former`. Unknown versions are ignored.
+    pub(super) fn version_conflict(&self, member: MemberId, former: MemberId) -> Option<String> {
         let engine = self.state.engine()?;
-        let version = |id: MemberId| self.seen.get(&id).map_or("", |seen| &seen.report.version);
-        let others = self.state.staying_databases().map(|(id, _)| id).filter(|id| *id != member && *id != former);
-        let (older, said) = left_behind(engine, version(member), others.map(|id| (id, version(id))))?;
-        Some(format!("{older} ({said}) cannot replicate from {member} ({}): upgrade {older} next", version(member)))
+        let version = |id: MemberId| self.reports.get(&id).map_or("", |last| &last.report.version);
+        let others = self.state.active_databases().map(|(id, _)| id).filter(|id| *id != member && *id != former);
+        let (older, old_version) = outdated_replica(engine, version(member), others.map(|id| (id, version(id))))?;
+        Some(format!("{older} ({old_version}) cannot replicate from {member} ({}): upgrade {older} next", version(member)))
     }
 }

@@ -4,11 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::replacement::millis;
-use super::{Coordinator, Replacement, Seen};
-use crate::state::AppointReason;
+use super::{Coordinator, LastReport, Replacement};
+use crate::state::PromotionReason;
 use crate::time::Clocks;
-
-// === impl Coordinator ===
 
 impl Coordinator {
     /// The phases of `replacement`, with `detect` extended back to the last moment known to be writable.
@@ -23,36 +21,36 @@ impl Coordinator {
 
     /// Whether writes went on until the replacement began. Its own timing is then more exact than a periodic report.
     fn saw_writes_end(&self, replacement: &Replacement) -> bool {
-        let was_writable = self.observer().is_some_and(|seen| {
-            self.is_fresh(replacement.began, seen) && seen.report.last_writable.is_some_and(|last| last.ago_ms == 0)
+        let was_writable = self.primary_report().is_some_and(|entry| {
+            self.is_fresh(replacement.started, entry) && entry.report.last_writable.is_some_and(|last| last.ago_ms == 0)
         });
-        was_writable || replacement.reason == AppointReason::Switchover || replacement.former.is_outside()
+        was_writable || replacement.reason == PromotionReason::Switchover || replacement.former.is_source()
     }
 
     /// By the primary's own observation, or else by the most recent moment that any member knows.
     fn writable_ago_ms(&self, now: Clocks) -> Option<u64> {
-        self.observed_writable_ago_ms(now).or_else(|| self.seen.values().filter_map(|seen| ago_ms(now, seen)).min())
+        self.observed_writable_ago_ms(now).or_else(|| self.reports.values().filter_map(|entry| ago_ms(now, entry)).min())
     }
 
     /// Only this is passed on to members: an age that went round in circles would lose the network delay each time.
     pub(super) fn observed_writable_ago_ms(&self, now: Clocks) -> Option<u64> {
-        if let Some(seen) = self.observer() {
-            return ago_ms(now, seen);
+        if let Some(entry) = self.primary_report() {
+            return ago_ms(now, entry);
         }
         // An older agent reports no observation. Its last lease renewal is the best evidence.
-        let primary = self.seen.get(&self.state.primary.as_ref()?.member)?;
-        let (_, renewed) = self.renewed.filter(|_| primary.report.last_writable.is_none())?;
+        let primary = self.reports.get(&self.state.primary.as_ref()?.member)?;
+        let (_, renewed) = self.renewed_at.filter(|_| primary.report.last_writable.is_none())?;
         u64::try_from(now.at_most_since(renewed).as_millis()).ok()
     }
 
     /// The primary's last report, if its agent has seen it take writes in this epoch.
-    fn observer(&self) -> Option<&Seen> {
+    fn primary_report(&self) -> Option<&LastReport> {
         let primary = self.state.primary.as_ref()?;
-        let seen = self.seen.get(&primary.member)?;
-        (seen.report.last_writable?.observed_in == Some(primary.epoch)).then_some(seen)
+        let entry = self.reports.get(&primary.member)?;
+        (entry.report.last_writable?.observed_in == Some(primary.epoch)).then_some(entry)
     }
 }
 
-fn ago_ms(now: Clocks, seen: &Seen) -> Option<u64> {
-    Some(seen.report.last_writable?.after(now.at_most_since(seen.at)).ago_ms)
+fn ago_ms(now: Clocks, entry: &LastReport) -> Option<u64> {
+    Some(entry.report.last_writable?.after(now.at_most_since(entry.at)).ago_ms)
 }

@@ -10,42 +10,40 @@ use super::{Coordinator, Output};
 use crate::state::Command;
 use crate::time::Clocks;
 
-/// Between a proposal without an outcome and its copy: at first, and at most.
-const AGAIN: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// The initial and the maximum pause before a retry.
+const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 /// A proposal whose outcome is not known.
 #[derive(Debug)]
 pub(crate) struct PendingProposal {
     proposal: Command,
-    /// When it is made again; `None` while it is under way.
-    again: Option<Clocks>,
+    /// `None` while an attempt is in flight.
+    retry_at: Option<Clocks>,
     pause: Duration,
 }
 
-// === impl Coordinator ===
-
 impl Coordinator {
-    /// As [`Coordinator::propose`]; all copies have the same id.
-    pub(super) fn insist(&mut self, proposal: Command) -> u64 {
+    /// Like [`Coordinator::propose`], but retries until the outcome is known. All attempts have the same ID.
+    pub(super) fn propose_with_retry(&mut self, proposal: Command) -> u64 {
         let id = self.propose(proposal.clone());
-        self.unsettled.insert(id, PendingProposal { proposal, again: None, pause: AGAIN.0 });
+        self.proposals.insert(id, PendingProposal { proposal, retry_at: None, pause: RETRY_PAUSE.0 });
         id
     }
 
-    /// A proposal has ended, with an outcome that is `known` or without one.
-    pub(super) fn settle(&mut self, now: Clocks, id: u64, known: bool) {
+    /// Schedules a retry unless the outcome is `known`.
+    pub(super) fn finish_attempt(&mut self, now: Clocks, id: u64, known: bool) {
         if known {
-            self.unsettled.remove(&id);
-        } else if let Some(unsettled) = self.unsettled.get_mut(&id) {
-            unsettled.again = Some(now.plus(unsettled.pause));
-            unsettled.pause = (unsettled.pause * 2).min(AGAIN.1);
+            self.proposals.remove(&id);
+        } else if let Some(pending) = self.proposals.get_mut(&id) {
+            pending.retry_at = Some(now.plus(pending.pause));
+            pending.pause = (pending.pause * 2).min(RETRY_PAUSE.1);
         }
     }
 
-    pub(super) fn propose_again(&mut self, now: Clocks) {
-        for (id, unsettled) in &mut self.unsettled {
-            if unsettled.again.take_if(|at| now.raw >= at.raw).is_some() {
-                self.out.push_back(Output::Propose { id: *id, proposal: Box::new(unsettled.proposal.clone()) });
+    pub(super) fn retry_proposals(&mut self, now: Clocks) {
+        for (id, pending) in &mut self.proposals {
+            if pending.retry_at.take_if(|at| now.raw >= at.raw).is_some() {
+                self.out.push_back(Output::Propose { id: *id, proposal: Box::new(pending.proposal.clone()) });
             }
         }
     }

@@ -11,67 +11,68 @@ use crate::time::Clocks;
 /// A report counts as fresh for this many renew intervals.
 const FRESH_INTERVALS: u32 = 3;
 
-/// A member's last report.
 #[derive(Clone, Debug)]
-pub struct Seen {
-    /// When it came.
+pub struct LastReport {
+    /// When it arrived.
     pub at: Clocks,
-    /// Its supervisor.
+    /// The incarnation of the member's supervisor.
     pub nonce: Option<Nonce>,
-    /// What it said.
     pub report: Report,
-    /// It said twice in a row that it is far behind in applying. (Once may be the first write after a long pause.)
+    /// Two consecutive reports showed a high apply lag. A single one may be due to the first write after a long pause.
     pub late: bool,
 }
 
-// === impl Coordinator ===
-
 impl Coordinator {
-    pub(crate) fn is_fresh(&self, now: Clocks, seen: &Seen) -> bool {
-        now.at_least_since(seen.at) < self.state.settings.renew_interval() * FRESH_INTERVALS
+    pub(crate) fn is_fresh(&self, now: Clocks, last: &LastReport) -> bool {
+        now.at_least_since(last.at) < self.state.settings.renew_interval() * FRESH_INTERVALS
     }
 
     pub(crate) fn fresh_report(&self, now: Clocks, member: MemberId) -> Option<&Report> {
-        self.seen.get(&member).filter(|seen| self.is_fresh(now, seen)).map(|seen| &seen.report)
+        self.reports.get(&member).filter(|last| self.is_fresh(now, last)).map(|last| &last.report)
     }
 
-    /// A table in which the member's rows are known to be wrong, as it said last.
+    /// A table with known incorrect rows, according to the member's last report.
     pub(super) fn wrong_table(&self, member: MemberId) -> Option<&str> {
-        self.seen.get(&member)?.report.verify.as_ref()?.wrong_table()
+        self.reports.get(&member)?.report.verify.as_ref()?.wrong_table()
     }
 
-    /// The member's last complaint, if it says that others cannot connect to its server.
-    pub(super) fn unreachable(&self, member: MemberId) -> Option<&str> {
-        Some(self.seen.get(&member)?.report.trouble.as_str()).filter(|trouble| crate::Reason::AddressUnreachable.is_in(trouble))
+    /// The member's last reported problem, if it is that others cannot connect to its server.
+    pub(super) fn address_problem(&self, member: MemberId) -> Option<&str> {
+        Some(self.reports.get(&member)?.report.trouble.as_str())
+            .filter(|problem| crate::Reason::AddressUnreachable.is_in(problem))
     }
 
-    /// What the primary held when it last told, whatever became of it since.
+    /// The primary's last reported position, even if it has failed since.
     #[must_use]
     pub fn primary_position(&self) -> Option<&Position> {
-        self.primary_held().map(|(_, position)| position)
+        self.timed_primary_position().map(|(_, position)| position)
     }
 
-    /// The same, and when. A leader that never heard of the primary goes by what the others were told.
-    pub(crate) fn primary_held(&self) -> Option<(Clocks, &Position)> {
-        let told = |seen: &'_ Seen| seen.report.epoch == self.state.epoch && seen.report.primary_held.is_some();
+    /// The same with its time. A leader without a report from the primary uses the position that the replicas last learned.
+    pub(crate) fn timed_primary_position(&self) -> Option<(Clocks, &Position)> {
+        let has_position = |last: &'_ LastReport| last.report.epoch == self.state.epoch && last.report.primary_held.is_some();
         let others = || {
-            self.seen.values().filter(|seen| told(seen)).filter_map(|seen| Some((seen.at, seen.report.primary_held.as_ref()?)))
+            self.reports
+                .values()
+                .filter(|last| has_position(last))
+                .filter_map(|last| Some((last.at, last.report.primary_held.as_ref()?)))
         };
-        self.held
+        self.last_position
             .as_ref()
             .map(|(at, position)| (*at, position))
             .or_else(|| others().max_by_key(|(_, position)| position.amount()))
     }
 
-    /// What `member` does by its last report, `Detached` if that is old; `None` while a new leader has not heard of it yet.
+    /// The last reported role, or `Detached` if the report is stale. `None` while a new leader awaits the first report.
     #[must_use]
     pub fn last_role(&self, now: Clocks, member: MemberId) -> Option<Role> {
-        let known = self.seen.contains_key(&member) || now.at_least_since(self.elected_at) > self.state.settings.silence() * 2;
+        let known =
+            self.reports.contains_key(&member) || now.at_least_since(self.elected_at) > self.state.settings.suspect_after() * 2;
         known.then(|| self.fresh_report(now, member).map_or(Role::Detached, |report| report.role))
     }
 
     /// The last reports, with their age.
     pub fn reports(&self, now: Clocks) -> impl Iterator<Item = (MemberId, Duration, &Report)> {
-        self.seen.iter().map(move |(id, seen)| (*id, now.at_least_since(seen.at), &seen.report))
+        self.reports.iter().map(move |(id, last)| (*id, now.at_least_since(last.at), &last.report))
     }
 }

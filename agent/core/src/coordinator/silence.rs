@@ -3,7 +3,7 @@
 //! | evidence | meaning | wait |
 //! | --- | --- | --- |
 //! | the replication connections were closed | the processes died | one missed renewal |
-//! | nobody hears anything | a stall or a lost host | the stall tolerance |
+//! | no member receives anything | a stall or a lost host | the stall tolerance |
 //! | replicas still hear the server | only the agent is down | until the agent could have restarted |
 
 use std::time::Duration;
@@ -11,14 +11,14 @@ use std::time::Duration;
 use super::Coordinator;
 use crate::ids::{Epoch, MemberId};
 use crate::message::{Report, Role};
-use crate::state::AppointReason;
+use crate::state::PromotionReason;
 use crate::time::Clocks;
 
-/// A host can fail a renewal interval after its last renewal, and replicas date their last message only roughly. A message that
-/// is later than this shows that the server has outlived its agent.
-const OUTLIVED: Duration = Duration::from_millis(1500);
+/// A replication message this long after the last renewal shows that the server has outlived its agent. The margin is needed
+/// because a host can fail a whole interval after a renewal, and replicas date messages only roughly.
+const OUTLIVED_MARGIN: Duration = Duration::from_millis(1500);
 
-/// What the coordinator has heard in the newest epoch.
+/// The evidence that the newest epoch's primary is alive.
 #[derive(Debug, Default)]
 pub(super) struct SignsOfLife {
     /// The primary's last lease request, granted or not.
@@ -30,8 +30,8 @@ pub(super) struct SignsOfLife {
 }
 
 impl Coordinator {
-    pub(super) fn note_signs_of_life(&mut self, now: Clocks, from: MemberId, lease_for: Option<Epoch>, report: &Report) {
-        if lease_for.is_some_and(|epoch| self.state.names(from, epoch)) {
+    pub(super) fn record_signs_of_life(&mut self, now: Clocks, from: MemberId, lease_for: Option<Epoch>, report: &Report) {
+        if lease_for.is_some_and(|epoch| self.state.is_primary_in(from, epoch)) {
             self.signs_of_life.agent = Some(now);
         } else if let Some(receiver) = report.receiver.filter(|receiver| receiver.connected && report.epoch == self.state.epoch) {
             let heard = now.minus(Duration::from_millis(receiver.silent_ms));
@@ -40,46 +40,51 @@ impl Coordinator {
     }
 
     /// Runs before each event, so the first report after a common stall does not hide that stall.
-    pub(super) fn note_isolation(&mut self, now: Clocks) {
+    pub(super) fn check_isolation(&mut self, now: Clocks) {
         let admitted = self.state.directories.keys().filter(|id| !self.state.retiring.contains(id)).count();
-        let others = || self.seen.iter().filter(|(id, _)| **id != self.me && !self.state.retiring.contains(id));
+        let others = || self.reports.iter().filter(|(id, _)| **id != self.me && !self.state.retiring.contains(id));
         // A leader with a quorum hears at least this many, even if one admitted member is not a voter yet.
         let needed = (admitted.saturating_sub(1) / 2).max(1).min(others().count());
-        if others().filter(|(_, seen)| self.is_fresh(now, seen)).count() < needed {
+        if others().filter(|(_, last)| self.is_fresh(now, last)).count() < needed {
             self.signs_of_life.isolated = Some(now);
         }
     }
 
-    pub(super) fn silent(&mut self, now: Clocks, member: MemberId, epoch: Epoch) -> Option<(AppointReason, String)> {
-        let granted = self.renewed.filter(|(of, _)| *of == epoch).map_or(self.elected_at, |(_, at)| at);
+    pub(super) fn unreachable_trigger(
+        &mut self,
+        now: Clocks,
+        member: MemberId,
+        epoch: Epoch,
+    ) -> Option<(PromotionReason, String)> {
+        let granted = self.renewed_at.filter(|(leased, _)| *leased == epoch).map_or(self.elected_at, |(_, at)| at);
         let last = granted.or_later(self.signs_of_life.agent).or_later(self.signs_of_life.isolated);
         let silence = now.at_least_since(last);
-        let is_deserted = self.is_deserted(now, member, epoch);
-        let patience = self.silence_patience(last, is_deserted);
-        if silence <= patience || self.reads.values().any(|read| read.epoch == epoch) {
+        let streams_closed = self.streams_closed(now, member, epoch);
+        let timeout = self.silence_timeout(last, streams_closed);
+        if silence <= timeout || self.reads.values().any(|read| read.epoch == epoch) {
             return None;
         }
         let settings = &self.state.settings;
-        let corroborated = patience + Duration::from_millis(settings.failover.corroboration_ms);
+        let corroborated = timeout + Duration::from_millis(settings.failover.corroboration_ms);
         let limit = corroborated.max(settings.agent_restart_timeout().unwrap_or_default());
         let ms = silence.as_millis();
-        if !is_deserted && silence < limit && self.replicas_hear(now, member, last) {
+        if !streams_closed && silence < limit && self.replicas_hear(now, member, last) {
             self.status = format!("{member} has been unreachable for {ms} ms, but replicas still receive from its server");
             return None;
         }
-        Some((AppointReason::Silent, format!("{member} was unreachable for {ms} ms")))
+        Some((PromotionReason::Silent, format!("{member} was unreachable for {ms} ms")))
     }
 
-    fn silence_patience(&self, last: Clocks, is_deserted: bool) -> Duration {
+    fn silence_timeout(&self, last: Clocks, streams_closed: bool) -> Duration {
         let settings = &self.state.settings;
         let is_new_leader = last == self.elected_at;
-        match (is_deserted, settings.silence_timeout()) {
+        match (streams_closed, settings.silence_timeout()) {
             // Every member renews at once when it learns of a new leader.
             (true, _) if is_new_leader => settings.renew_interval(),
-            (true, _) => settings.silence_of_deserted(),
+            (true, _) => settings.suspect_closed_after(),
             (false, Some(timeout)) => timeout,
-            (false, None) if is_new_leader => settings.silence() * 2,
-            (false, None) => settings.silence(),
+            (false, None) if is_new_leader => settings.suspect_after() * 2,
+            (false, None) => settings.suspect_after(),
         }
     }
 
@@ -90,15 +95,15 @@ impl Coordinator {
             return self
                 .signs_of_life
                 .server
-                .is_some_and(|at| at.at_least_since(last) > OUTLIVED && now.at_least_since(at) <= timeout);
+                .is_some_and(|at| at.at_least_since(last) > OUTLIVED_MARGIN && now.at_least_since(at) <= timeout);
         }
         let mut receivers = self.reports_of_others(now, primary).filter_map(|report| report.receiver);
-        receivers.any(|receiver| receiver.connected && Duration::from_millis(receiver.silent_ms) < settings.silence())
+        receivers.any(|receiver| receiver.connected && Duration::from_millis(receiver.silent_ms) < settings.suspect_after())
     }
 
     /// Whether the connections of all reporting replicas were closed. Processes that die close them. A host or a network that
     /// stalls lets them time out.
-    fn is_deserted(&self, now: Clocks, primary: MemberId, epoch: Epoch) -> bool {
+    fn streams_closed(&self, now: Clocks, primary: MemberId, epoch: Epoch) -> bool {
         let follows = |report: &&Report| report.role == Role::Replica && !report.wants_reclone && report.epoch == epoch;
         let replicas = || self.reports_of_others(now, primary).filter(follows).filter(|report| report.receiver.is_some());
         // Older agents do not tell the two apart, and without a tolerance the wait ends before any timeout.
@@ -109,6 +114,6 @@ impl Coordinator {
     }
 
     fn reports_of_others(&self, now: Clocks, primary: MemberId) -> impl Iterator<Item = &Report> {
-        self.seen.keys().filter(move |id| **id != primary).filter_map(move |id| self.fresh_report(now, *id))
+        self.reports.keys().filter(move |id| **id != primary).filter_map(move |id| self.fresh_report(now, *id))
     }
 }

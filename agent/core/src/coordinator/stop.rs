@@ -7,9 +7,7 @@ use crate::message::ServerStatus;
 use crate::{Clocks, MemberId, Reason};
 
 /// How long a start waits for all servers. A primary that is promoted before its replicas run would degrade.
-const START_PATIENCE: Duration = Duration::from_secs(30);
-
-// === impl Coordinator ===
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Coordinator {
     /// Whether nothing is to be decided, because the cluster is stopped or its servers are still starting.
@@ -19,8 +17,7 @@ impl Coordinator {
             self.status = Reason::ClusterStopped.tag("the cluster is stopped: `regentctl start` starts it");
             return true;
         }
-        let is_early =
-            self.replacement.is_none() && self.starting_since.is_some_and(|at| now.at_least_since(at) < START_PATIENCE);
+        let is_early = self.replacement.is_none() && self.starting_since.is_some_and(|at| now.at_least_since(at) < START_TIMEOUT);
         let waits = is_early && self.state.databases().any(|(id, _)| self.is_coming_up(now, id));
         if waits {
             "the cluster is starting: waiting for its servers".clone_into(&mut self.status);
@@ -29,7 +26,7 @@ impl Coordinator {
     }
 
     /// Whether the start of a stopped cluster can promote the same primary again.
-    pub(super) fn starts_with(&self, now: Clocks, former: MemberId) -> bool {
+    pub(super) fn can_start_with(&self, now: Clocks, former: MemberId) -> bool {
         self.state.is_starting() && self.fresh_report(now, former).is_some()
     }
 

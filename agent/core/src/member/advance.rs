@@ -1,29 +1,27 @@
 //! Compares the server's actual and desired state, and picks the next operation on the main lane.
 
 use super::restoring::SwapStep;
-use super::{Goal, Member, Op, Output, RunningOp, Server, What};
+use super::{Goal, Member, Op, Output, RunningOp, Server, ServerMode};
 use crate::time::Clocks;
-
-// === impl Member ===
 
 impl Member {
     pub(super) fn advance(&mut self, now: Clocks) {
         if !self.config.witness {
-            self.say_vacated();
+            self.report_step_down();
             self.watch_lease(now);
             self.watch_health(now);
             self.answer_freeze(now);
-            self.note_version();
+            self.persist_sync_version();
             self.watch_start(now);
             self.watch_drain(now);
             self.watch_silent_primary(now);
-            self.note_receiver();
-            self.note_life();
-            self.heed_difference();
+            self.update_receiver_version();
+            self.check_incarnation();
+            self.handle_mismatch();
             if self.op.is_none()
                 && self.supervisor.is_some()
                 && let Some(op) = self.next_op(now)
-                && (!matches!(op, Op::Follow { .. } | Op::Reclone { .. }) || self.yields_history())
+                && (!matches!(op, Op::Follow { .. } | Op::Reclone { .. }) || self.clear_wrote_last())
             {
                 self.start_op(now, op);
             }
@@ -38,26 +36,26 @@ impl Member {
         match (&op, &self.goal) {
             (Op::Promote { .. }, Goal::Serve { epoch, .. }) => {
                 let epoch = *epoch;
-                invariant!(self.record.appointed.is_some_and(|(appointed, _)| appointed == epoch), "promote without a record");
+                invariant!(self.record.appointed.is_some_and(|(recorded, _)| recorded == epoch), "promote without a record");
                 invariant!(epoch > self.record.vacated, "promote in vacated {epoch}");
                 invariant!(self.armed.is_some_and(|(armed, _)| armed == epoch), "promote before the switch is armed");
-                self.server = Server::Up(What::Promoting(epoch));
+                self.server = Server::Up(ServerMode::Promoting(epoch));
                 self.sync.reset();
                 self.health.reset();
             }
             (Op::Demote, Goal::Demote { epoch, .. }) => {
                 let epoch = *epoch;
-                self.server = Server::Up(What::Demoting(epoch));
+                self.server = Server::Up(ServerMode::Demoting(epoch));
                 self.announce(epoch, false);
             }
-            (Op::Start, _) => self.start_ended = None,
+            (Op::Start, _) => self.start_exit = None,
             (Op::Follow { .. }, _) => {
-                self.unheard_since = None;
+                self.receiver_stopped_at = None;
                 self.silent_primary.reset();
             }
             (Op::PauseReceiver, _) => self.silent_primary.pause(),
             (Op::Reclone { .. }, Goal::Follow { epoch, .. }) => {
-                (self.reclone.epoch, self.reclone.life) = (*epoch, self.state.life)
+                (self.reclone.epoch, self.reclone.incarnation) = (*epoch, self.state.life)
             }
             _ => {}
         }
@@ -69,23 +67,23 @@ impl Member {
         if self.is_stopped() && !matches!(self.goal, Goal::Demote { .. }) {
             return None;
         }
-        match self.exchange_due(now) {
-            SwapStep::Nothing => {}
-            SwapStep::Waits => return None,
-            SwapStep::Now(op) => return Some(op),
+        match self.swap_step(now) {
+            SwapStep::NotNeeded => {}
+            SwapStep::Wait => return None,
+            SwapStep::Run(op) => return Some(op),
         }
         match &self.server {
-            Server::Unknown | Server::Up(What::Doomed) => None,
+            Server::Unknown | Server::Up(ServerMode::Doomed) => None,
             Server::Down { empty: true } => match &self.goal {
                 Goal::Initialise => Some(Op::Initialise),
                 Goal::Follow { primary, .. } => self.may_reclone(now).then(|| self.reclone_from(*primary)),
                 _ => None,
             },
             Server::Down { empty: false } => {
-                if std::mem::take(&mut self.waits) && self.may_end_recovery() {
+                if std::mem::take(&mut self.needs_wal) && self.may_end_recovery() {
                     return Some(Op::EndRecovery);
                 }
-                if let (Some(_), Goal::Follow { primary, .. }) = (&self.reclone.wanted, &self.goal)
+                if let (Some(_), Goal::Follow { primary, .. }) = (&self.reclone.reason, &self.goal)
                     && self.may_reclone(now)
                 {
                     return Some(self.reclone_from(*primary));
@@ -93,32 +91,33 @@ impl Member {
                 let waits = self.expects_successor(now) || self.starts.not_before.is_some_and(|at| now.raw < at.raw);
                 (self.leaving.is_none() && !waits).then_some(Op::Start)
             }
-            Server::Up(what) => self.next_op_of_running(what.clone(), now),
+            Server::Up(mode) => self.next_op_of_running(mode.clone(), now),
         }
     }
 
-    fn next_op_of_running(&mut self, what: What, now: Clocks) -> Option<Op> {
-        match (&self.goal, what) {
+    fn next_op_of_running(&mut self, mode: ServerMode, now: Clocks) -> Option<Op> {
+        match (&self.goal, mode) {
             (Goal::None | Goal::Initialise, _) => None,
-            (Goal::Freeze { ballot, .. }, What::Frozen(frozen, _)) if frozen == *ballot => None,
-            // Answered once, and not fit then: looked at again when it is asked again.
+            (Goal::Freeze { ballot, .. }, ServerMode::Frozen(frozen, _)) if frozen == *ballot => None,
+            // The member has answered that it is not eligible. It checks again when the freeze is repeated.
             (Goal::Freeze { tokens, .. }, _) if tokens.is_empty() => None,
             (Goal::Freeze { reach, .. }, _) => Some(Op::Freeze { reach: reach.clone() }),
-            (Goal::Serve { epoch, required_acks }, what) => {
-                if matches!(what, What::Serving(live) | What::Promoting(live) if live == *epoch) {
+            (Goal::Serve { epoch, required_acks }, mode) => {
+                if matches!(mode, ServerMode::Serving(live) | ServerMode::Promoting(live) if live == *epoch) {
                     return self.is_left_closed(now).then_some(Op::Admit);
                 }
                 let armed = self.armed.is_some_and(|(armed, _)| armed == *epoch);
-                let ready = self.is_durable(self.goal_seq) && armed && self.lease_fits(*epoch, now) && self.has_data_of(*epoch);
+                let ready =
+                    self.is_durable(self.goal_seq) && armed && self.has_lease_margin(*epoch, now) && self.has_data_of(*epoch);
                 ready.then_some(Op::Promote { required_acks: *required_acks, timeline: self.timeline })
             }
-            (Goal::Demote { epoch, prepared, .. }, What::Serving(live)) if live == *epoch => {
+            (Goal::Demote { epoch, prepared, .. }, ServerMode::Serving(live)) if live == *epoch => {
                 Some(if *prepared { Op::Demote } else { Op::PrepareStop })
             }
             (Goal::Demote { .. }, _) => None,
-            (Goal::Follow { epoch, primary }, what) => {
+            (Goal::Follow { epoch, primary }, mode) => {
                 let (epoch, primary) = (*epoch, *primary);
-                self.next_op_of_replica(epoch, primary, &what, now)
+                self.next_op_of_replica(epoch, primary, &mode, now)
             }
         }
     }

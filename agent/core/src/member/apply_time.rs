@@ -1,7 +1,7 @@
 //! Estimates how long a replica needs to apply what it has received. A failover waits for that.
 //!
-//! While the applier commits, its recent rate gives the answer. While it works on one large transaction, the size of the backlog does.
-//! An applier that has stood for longer than that size explains (DDL, a lock) is expected to stand as long again.
+//! While the applier commits, its recent rate gives the answer. While it works on one large transaction, the size of the backlog
+//! does. An applier that has stalled for longer than that size explains (DDL, a lock) is expected to stall as long again.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use crate::time::Clocks;
 /// The apply rate is measured over this time.
 const WINDOW: Duration = Duration::from_secs(2);
 /// A shorter sample misleads: the first commits after a large transaction are far slower than the rest.
-const LEAST_SAMPLE: Duration = Duration::from_secs(1);
+const MIN_SAMPLE: Duration = Duration::from_secs(1);
 /// Bytes of row events per second, until a large transaction has been measured on this server.
 const DEFAULT_BYTE_RATE: f64 = 15e6;
 /// A smaller transaction is applied too quickly to be measured.
 const LARGE_BYTES: u64 = 32 << 20;
-/// An applier that has stood for this long is not expected to finish sooner than this.
-const LEAST_WHEN_STALLED: Duration = Duration::from_secs(1);
+/// An applier that has stalled for this long is not expected to finish sooner than this.
+const MIN_WHEN_STALLED: Duration = Duration::from_secs(1);
 
 /// One observation. `applied` and `pending` count as [`crate::Position::amount`] does.
 #[derive(Clone, Copy, Debug)]
@@ -36,8 +36,6 @@ pub(super) struct ApplyTime {
     estimate: Option<Duration>,
 }
 
-// === impl ApplyTime ===
-
 impl ApplyTime {
     /// `None` when the server does not report its backlog.
     pub(super) fn estimate(&self) -> Option<Duration> {
@@ -49,21 +47,21 @@ impl ApplyTime {
             Some((since, last)) if last.applied == backlog.applied && backlog.pending > 0 => {
                 self.by_size(backlog, now.at_least_since(*since))
             }
-            _ => self.advanced(now, backlog),
+            _ => self.on_progress(now, backlog),
         });
         if backlog.is_none_or(|backlog| backlog.pending == 0) {
             self.progress.clear();
         }
     }
 
-    fn advanced(&mut self, now: Clocks, backlog: Backlog) -> Duration {
-        self.learn(now, backlog);
+    fn on_progress(&mut self, now: Clocks, backlog: Backlog) -> Duration {
+        self.update_byte_rate(now, backlog);
         self.progress.retain(|(at, before)| now.at_least_since(*at) <= WINDOW && before.applied < backlog.applied);
-        let estimate = match self.progress.front().filter(|(at, _)| now.at_least_since(*at) >= LEAST_SAMPLE) {
+        let estimate = match self.progress.front().filter(|(at, _)| now.at_least_since(*at) >= MIN_SAMPLE) {
             _ if backlog.pending == 0 => Duration::ZERO,
             Some((at, before)) => {
-                let each = now.at_least_since(*at).as_secs_f64() / (backlog.applied - before.applied) as f64;
-                seconds(each * backlog.pending as f64)
+                let unit_time = now.at_least_since(*at).as_secs_f64() / (backlog.applied - before.applied) as f64;
+                seconds(unit_time * backlog.pending as f64)
             }
             None => self.by_size(backlog, Duration::ZERO),
         };
@@ -73,14 +71,14 @@ impl ApplyTime {
 
     fn by_size(&self, backlog: Backlog, stalled: Duration) -> Duration {
         let predicted = seconds(backlog.pending_bytes as f64 / self.byte_rate.unwrap_or(DEFAULT_BYTE_RATE));
-        predicted.abs_diff(stalled).max(stalled.min(LEAST_WHEN_STALLED))
+        predicted.abs_diff(stalled).max(stalled.min(MIN_WHEN_STALLED))
     }
 
     /// Measures the byte rate when a large transaction has ended.
-    fn learn(&mut self, now: Clocks, backlog: Backlog) {
+    fn update_byte_rate(&mut self, now: Clocks, backlog: Backlog) {
         let Some((since, last)) = self.progress.back() else { return };
         let (bytes, took) = (last.pending_bytes.saturating_sub(backlog.pending_bytes), now.at_least_since(*since));
-        if bytes >= LARGE_BYTES && took >= LEAST_WHEN_STALLED {
+        if bytes >= LARGE_BYTES && took >= MIN_WHEN_STALLED {
             let rate = bytes as f64 / took.as_secs_f64();
             self.byte_rate = Some(self.byte_rate.map_or(rate, |before| before.midpoint(rate)));
         }
@@ -106,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn small_transactions_take_as_long_as_the_recent_rate_says() {
+    fn small_transactions_are_estimated_from_the_recent_rate() {
         assert_eq!(estimates([(0, 0, 10, 0), (1000, 500, 1500, 0), (2000, 2000, 0, 0)]), [0, 3000, 0]);
     }
 

@@ -6,16 +6,15 @@ use crate::Reason;
 use crate::ids::Epoch;
 use crate::time::Clocks;
 
-/// A primary that has ended starts again so much later: its recovery may need the processors or the disk by which another is
-/// being promoted.
-const YIELD: Duration = Duration::from_millis(250);
-/// Longest pause between two attempts to start or copy.
+/// Delays a former primary's restart. Its crash recovery could compete with the promotion for CPU or disk.
+const RESTART_DELAY: Duration = Duration::from_millis(250);
+/// The longest pause between two attempts to start or clone.
 pub(super) const BACK_OFF_MAX: Duration = Duration::from_secs(10);
 
-/// So many clones from one primary are a loop: something breaks each copy.
+/// This many clones from one primary indicate a loop in which something breaks each copy.
 const CLONES_MAX: u32 = 5;
-/// The count starts again after so long without a clone.
-const CLONES_FORGOTTEN: Duration = Duration::from_secs(6 * 3600);
+/// The count is reset after this long without a clone.
+const CLONE_COUNT_EXPIRY: Duration = Duration::from_secs(6 * 3600);
 /// The pause after the third clone. It doubles.
 const CLONE_PAUSE: Duration = Duration::from_secs(60);
 
@@ -31,8 +30,8 @@ pub(crate) struct CloneLimiter {
 pub(crate) struct StartLimiter {
     pub(crate) failures: u32,
     pub(crate) not_before: Option<Clocks>,
-    /// A former primary waits so long for another to serve (MySQL, MariaDB).
-    pub(crate) successor_by: Option<Clocks>,
+    /// Until when a former primary waits for its successor to become writable (MySQL, MariaDB).
+    pub(crate) successor_deadline: Option<Clocks>,
 }
 
 /// Pause before attempt number `failures + 1`.
@@ -40,12 +39,10 @@ pub(super) fn back_off(failures: u32) -> Duration {
     Duration::from_millis(200).saturating_mul(1 << failures.min(6)).min(BACK_OFF_MAX)
 }
 
-// === impl StartLimiter ===
-
 impl StartLimiter {
-    /// A successor is about to be promoted.
-    pub(super) fn yields(&mut self, now: Clocks) {
-        let at = now.plus(YIELD);
+    /// Delays the restart because a successor is about to be promoted.
+    pub(super) fn postpone(&mut self, now: Clocks) {
+        let at = now.plus(RESTART_DELAY);
         self.not_before = Some(self.not_before.filter(|before| before.raw > at.raw).unwrap_or(at));
     }
 
@@ -58,10 +55,8 @@ impl StartLimiter {
     }
 }
 
-// === impl CloneLimiter ===
-
 impl CloneLimiter {
-    pub(super) fn note(&mut self, epoch: Epoch, now: Clocks) {
+    pub(super) fn record(&mut self, epoch: Epoch, now: Clocks) {
         *self = Self { count: self.recent(epoch, now) + 1, last: Some((epoch, now)) };
     }
 
@@ -75,13 +70,13 @@ impl CloneLimiter {
 
     /// The message for a member that needs a clone and may not start one.
     pub(super) fn refusal(&self, epoch: Epoch) -> Option<String> {
-        (self.count >= CLONES_MAX && self.last.is_some_and(|(of, _)| of == epoch)).then(|| {
+        (self.count >= CLONES_MAX && self.last.is_some_and(|(last, _)| last == epoch)).then(|| {
             Reason::RetryLimitReached
                 .tag(format!("{CLONES_MAX} clones did not help: find the cause, then run `regentctl reinit`"))
         })
     }
 
     fn recent(&self, epoch: Epoch, now: Clocks) -> u32 {
-        self.last.filter(|(of, at)| *of == epoch && now.at_least_since(*at) < CLONES_FORGOTTEN).map_or(0, |_| self.count)
+        self.last.filter(|(last, at)| *last == epoch && now.at_least_since(*at) < CLONE_COUNT_EXPIRY).map_or(0, |_| self.count)
     }
 }

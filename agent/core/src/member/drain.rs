@@ -7,8 +7,6 @@ use super::{Goal, Member};
 use crate::ids::EngineKind;
 use crate::time::Clocks;
 
-// === impl Member ===
-
 impl Member {
     /// Whether the agent must close client sessions, because they may be meant for the primary.
     #[must_use]

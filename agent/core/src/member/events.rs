@@ -10,7 +10,7 @@ use crate::position::Position;
 use crate::state::{Applied, ClusterState, Command as Proposal};
 use crate::time::Deadline;
 
-/// What happens to a member.
+/// An event for the member.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// Time passed.
@@ -28,71 +28,52 @@ pub enum Input {
     },
     /// The supervisor is connected.
     SupervisorUp {
-        /// Its incarnation.
+        /// Identifies this run of the supervisor.
         nonce: Nonce,
         /// Whether a server runs under it.
         running: bool,
-        /// What its switch is armed with.
+        /// The deadline of its dead-man's switch.
         armed: Option<(Epoch, Deadline)>,
         /// Whether the data directory is empty.
         empty: bool,
     },
     /// The connection to the supervisor is lost.
     SupervisorDown,
-    /// The server is dying: a hint that its end follows, proof of nothing.
+    /// The server seems about to exit. This is only a hint.
     Dying,
-    /// The server has ended, its process tree is empty.
-    Exited {
-        /// Why, for people.
-        reason: String,
-    },
-    /// The answer to [`Output::Kill`] where nothing ran. The end itself is told by [`Input::Exited`], and the next run may have begun
-    /// since.
+    /// The server has exited, and its process tree is empty.
+    Exited { reason: String },
+    /// The reply to [`Output::Kill`] if no server was running. [`Input::Exited`] reports the exit itself, and the server may have
+    /// restarted since.
     NotRunning {
         /// Why it was to be killed.
         reason: String,
     },
-    /// An order of a coordinator; `token` goes into the answer.
+    /// An order from a coordinator.
     Order {
         /// Returned in the answer.
         token: u64,
-        /// The order.
         order: Order,
     },
     /// The operation on the main lane has ended.
-    OpDone {
-        /// Its number.
-        id: u64,
-        /// How.
-        outcome: OpOutcome,
-    },
-    /// The answer to [`super::Aid::Find`]: this one serves, and the server has replayed all that it holds.
+    OpDone { id: u64, outcome: OpOutcome },
+    /// The reply to [`super::StartupAid::Find`]: this primary is writable, and the local server has replayed all its WAL.
     Serves(MemberId),
     /// The operation on the lane of the sync set has ended.
     SyncOpDone {
-        /// Its number.
         id: u64,
-        /// The floor, where it was asked for; or why it failed.
+        /// The minimum promotion position if it was requested, or the error.
         outcome: Result<Option<Position>, String>,
     },
-    /// The switch took, or refused, a deadline.
-    Armed {
-        /// Which epoch.
-        epoch: Epoch,
-        /// Which deadline.
-        deadline: Deadline,
-        /// Whether it took it.
-        ok: bool,
-    },
-    /// The server answered on the kept connection.
+    /// The dead-man's switch accepted or refused a deadline.
+    Armed { epoch: Epoch, deadline: Deadline, ok: bool },
+    /// The server replied on the persistent connection.
     Status(Box<ServerFacts>),
     /// A probe ended.
     Probed {
-        /// Which.
         kind: ProbeKind,
-        /// How long it tried.
+        /// The probe's duration.
         took: Duration,
-        /// The error in words, if it failed.
         error: Option<String>,
     },
     /// The server is overloaded: its threads wait for a CPU, or for a disk that still completes writes.
@@ -107,124 +88,75 @@ pub enum Input {
     /// The agent itself did not run for a while, so its timers say nothing about the server or the replicas.
     AgentResumed,
     /// The result of [`Output::ProbePrimary`].
-    PrimaryProbed {
-        /// Whose host was probed.
-        primary: MemberId,
-        /// Who answered.
-        responder: Responder,
-    },
-    /// The receiver is to be set up anew, for its password has changed.
+    PrimaryProbed { primary: MemberId, responder: Responder },
+    /// The receiver must be reconfigured, because its password has changed.
     FollowAnew,
-    /// The replicas that are attached to the serving server.
+    /// The replicas that are connected to this primary.
     Attached(Vec<AttachedReplica>),
     /// A record is durable.
-    Persisted {
-        /// Its number.
-        seq: u64,
-    },
+    Persisted { seq: u64 },
     /// Answer to a renewal.
     Renewed(RenewReply),
-    /// Another Raft leader is known. It has heard of nobody yet.
+    /// There is a new Raft leader, which has no reports yet.
     Leader,
     /// A proposal has ended; `None`: outcome unknown.
-    Proposed {
-        /// Its number.
-        id: u64,
-        /// What became of it.
-        applied: Option<Applied>,
-    },
+    Proposed { id: u64, applied: Option<Applied> },
     /// The agent was asked to stop.
     Leave {
-        /// A primary waits so long for a successor, then stops all the same.
+        /// How long a primary waits for a successor before it stops anyway.
         patience: Duration,
     },
-    /// A person asked for a copy.
+    /// An operator requested a reclone.
     Reinit,
     /// The server will never start on its data.
     Unusable {
-        /// Why, for people.
         reason: String,
-        /// Another server would: while they count, they are not given up.
+        /// Another server version could use the data, so they are kept while the member's acknowledgements count.
         may_wait: bool,
     },
-    /// The data are not the primary's, and may be copied anew.
-    Differs {
-        /// Where it was seen.
-        table: String,
-    },
+    /// A table differs from the primary's, and the member may be recloned.
+    Differs { table: String },
 }
 
-/// What a member wants done.
+/// An action that the member asks the runtime to perform.
 #[derive(Clone, Debug)]
 pub enum Output {
     /// Write the record durably.
     Persist {
-        /// Its number; higher ones replace lower ones.
+        /// A record with a higher number replaces one with a lower.
         seq: u64,
-        /// What.
         record: Record,
     },
     /// Run one operation on the main lane.
-    Op {
-        /// Its number.
-        id: u64,
-        /// What.
-        op: Op,
-    },
-    /// The running operation on the main lane waits for nothing more that only another member could bring; what it began on the
-    /// server, it finishes.
+    Op { id: u64, op: Op },
+    /// The running operation on the main lane must stop waiting for other members. It still finishes its local changes.
     Supersede,
     /// Run one operation on the lane of the sync set.
-    SyncOp {
-        /// Its number.
-        id: u64,
-        /// What.
-        op: SyncOp,
-    },
-    /// Arm the switch.
-    Arm {
-        /// For which epoch.
-        epoch: Epoch,
-        /// Until when.
-        deadline: Deadline,
-    },
+    SyncOp { id: u64, op: SyncOp },
+    /// Arm the supervisor's dead-man's switch.
+    Arm { epoch: Epoch, deadline: Deadline },
     /// Suspend the server now. The next [`Output::Arm`] resumes it.
-    Suspend {
-        /// For which epoch.
-        epoch: Epoch,
-    },
+    Suspend { epoch: Epoch },
     /// Disarm the switch: the server is fenced.
-    Disarm {
-        /// For which epoch.
-        epoch: Epoch,
-    },
+    Disarm { epoch: Epoch },
     /// Kill the server's process tree now, whatever else runs.
-    Kill {
-        /// Why, for people.
-        reason: String,
-    },
+    Kill { reason: String },
     /// Probe the server and the agent of this primary, whose replication stream is silent.
     ProbePrimary(MemberId),
     /// Send a renewal to the leader.
     Renew(Box<Renew>),
-    /// Tell the leader.
+    /// Notify the leader.
     Notice(Notice),
     /// Answer an order.
     Answer {
         /// The order's token.
         token: u64,
-        /// The answer.
         answer: Answer,
     },
     /// Propose to the leader.
-    Propose {
-        /// Its number.
-        id: u64,
-        /// What.
-        proposal: Box<Proposal>,
-    },
-    /// Tell all routers.
+    Propose { id: u64, proposal: Box<Proposal> },
+    /// Notify all routers.
     Announce(Announce),
-    /// The agent may end.
+    /// The agent may exit.
     Done,
 }

@@ -43,7 +43,7 @@ pub(super) struct Fencing {
 }
 
 impl Fencing {
-    pub(super) fn learn(&mut self, can_suspend: bool, suspended: bool, exempt: bool) {
+    pub(super) fn on_switch_state(&mut self, can_suspend: bool, suspended: bool, exempt: bool) {
         (self.can_suspend, self.suspended) = (can_suspend, suspended);
         self.exempt = self.exempt.or_else(|| exempt.then(|| Deadline(Clocks::default())));
     }
@@ -81,7 +81,7 @@ impl Member {
     /// Whether the server is suspended until its lease is renewed.
     #[must_use]
     pub fn is_suspended(&self) -> bool {
-        self.fencing.suspended && self.live_epoch().is_some()
+        self.fencing.suspended && self.writable_epoch().is_some()
     }
 
     /// Whether a sole voter may let another member vote. Its supervisor must enforce the lease again first.
@@ -97,7 +97,7 @@ impl Member {
     }
 
     /// Whether a successor may serve by now, so that reads here could be stale. The rest of the lease is for an agent restart.
-    pub(super) fn is_cut_off(&self, now: Clocks) -> bool {
+    pub(super) fn is_isolated(&self, now: Clocks) -> bool {
         self.state.settings.tolerates_stalls() && self.unconfirmed_for(now) > self.state.settings.quorum_timeout()
     }
 
@@ -106,8 +106,8 @@ impl Member {
     }
 
     pub(super) fn watch_lease(&mut self, now: Clocks) {
-        let Some(epoch) = self.live_epoch() else {
-            self.give_back(now);
+        let Some(epoch) = self.writable_epoch() else {
+            self.expire_promotion(now);
             return;
         };
         let settings = &self.state.settings;
@@ -116,28 +116,28 @@ impl Member {
         if self.fencing.exempt.is_some() && !is_replaced {
             return;
         }
-        let has_lease = self.lease_fits(epoch, now);
+        let has_lease = self.has_lease_margin(epoch, now);
         if self.fencing.can_suspend && self.is_serving() && !is_replaced {
-            if (self.is_cut_off(now) || !has_lease) && !std::mem::replace(&mut self.fencing.suspended, true) {
+            if (self.is_isolated(now) || !has_lease) && !std::mem::replace(&mut self.fencing.suspended, true) {
                 self.out.push_back(Output::Suspend { epoch });
             }
         } else if !has_lease || (is_replaced && self.is_serving()) {
-            self.fence_for_good(now, epoch);
+            self.fence_permanently(now, epoch);
         }
     }
 
     /// Blocks writes first if there is time for it. The kill follows in any case.
-    fn fence_for_good(&mut self, now: Clocks, epoch: Epoch) {
+    fn fence_permanently(&mut self, now: Clocks, epoch: Epoch) {
         let kill_budget = Duration::from_millis(self.state.settings.kill_budget_ms);
-        let has_time = self.holder.left(epoch, now) > kill_budget && !self.fencing.suspended;
+        let has_time = self.lease.left(epoch, now) > kill_budget && !self.fencing.suspended;
         match self.op.as_ref().map(|running| &running.op) {
             Some(Op::SoftFence) if has_time => {}
             None if has_time && self.is_serving() => {
                 self.announce(epoch, false);
-                self.trouble = "fencing itself: the lease could not be renewed".to_owned();
+                self.problem = "fencing itself: the lease could not be renewed".to_owned();
                 self.start_op(now, Op::SoftFence);
             }
-            _ => self.doom("the lease expired"),
+            _ => self.kill("the lease expired"),
         }
     }
 }

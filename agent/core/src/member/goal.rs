@@ -3,7 +3,7 @@
 use crate::ids::{Ballot, Epoch, MemberId};
 use crate::position::Position;
 
-/// What the newest obeyed order wants.
+/// The state that the last accepted order requires.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Goal {
     /// Nothing was ordered yet.
@@ -12,36 +12,28 @@ pub enum Goal {
     Initialise,
     /// See [`crate::message::Order::Freeze`].
     Freeze {
-        /// The promise.
         ballot: Ballot,
-        /// The promise.
+        /// The freeze covers all epochs up to this one.
         epoch: Epoch,
-        /// Receive up to this first.
+        /// The position to receive before freezing.
         reach: Option<Position>,
-        /// Whom to answer.
+        /// The orders that await an answer.
         tokens: Vec<u64>,
     },
     /// See [`crate::message::Order::Follow`].
-    Follow {
-        /// The epoch.
-        epoch: Epoch,
-        /// Its primary.
-        primary: MemberId,
-    },
+    Follow { epoch: Epoch, primary: MemberId },
     /// See [`crate::message::Order::Promote`].
     Serve {
-        /// The epoch.
         epoch: Epoch,
-        /// The wait to put in force.
+        /// How many acknowledgements commits must wait for.
         required_acks: u32,
     },
     /// See [`crate::message::Order::Demote`].
     Demote {
-        /// The epoch.
         epoch: Epoch,
-        /// Whom to answer.
+        /// The order that awaits an answer.
         token: u64,
-        /// Whether the stop was prepared, while writes went on.
+        /// Whether the preparation, which runs while writes continue, has ended.
         prepared: bool,
     },
 }

@@ -6,15 +6,15 @@ use std::time::Duration;
 use crate::Reason;
 use crate::time::Clocks;
 
-/// In a crowd a probe may fail for so many health budgets: threads that spin for ever look like one, too.
-const CROWD_PATIENCE: u32 = 16;
-/// One that was seen counts for so many: some looks fail, or find the threads waiting for something else.
-const CROWD_LASTS: u32 = 2;
+/// Under overload, probes may fail for this many health budgets. It is limited because spinning threads look the same.
+const OVERLOAD_BUDGETS: u32 = 16;
+/// An observed overload counts for this many health budgets, because some samples fail or miss it.
+const OVERLOAD_TTL_BUDGETS: u32 = 2;
 
-/// The probes. Each alone stays green in a state in which the server is useless.
+/// The health probes. All are needed, because each can pass on an unusable server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProbeKind {
-    /// A query on a kept connection.
+    /// A query on a persistent connection.
     Kept,
     /// A new connection on the clients' port.
     Connect,
@@ -26,8 +26,8 @@ pub enum ProbeKind {
 #[derive(Clone, Debug, Default)]
 pub struct Health {
     failing: BTreeMap<ProbeKind, Failing>,
-    /// When the server's threads were last seen to wait for processors, and the health budget.
-    crowded: Option<(Clocks, Duration)>,
+    /// When the server was last seen to be overloaded, and the health budget.
+    overloaded: Option<(Clocks, Duration)>,
     /// When the server was last seen to make no progress.
     stalled: Option<Clocks>,
     /// The furthest position that the server is known to have reached.
@@ -36,7 +36,7 @@ pub struct Health {
 
 #[derive(Clone, Debug)]
 struct Failing {
-    /// When the first of the failures since the last success was told, and how long that probe had tried.
+    /// When the first of the consecutive failures was reported, and how long that probe took.
     since: (Clocks, Duration),
     /// How long the last attempt took.
     took: Duration,
@@ -50,45 +50,42 @@ impl Failing {
     }
 }
 
-// === impl Health ===
-
 impl Health {
-    /// Forgets everything: another run of the server, or another role.
+    /// Clears all results after a restart or a role change.
     pub fn reset(&mut self) {
         *self = Self::default();
     }
 
-    /// Notes that the server is busy, rather than hanging.
-    pub fn crowded(&mut self, now: Clocks, budget: Duration) {
-        (self.crowded, self.stalled) = (Some((now, budget)), None);
+    /// Records that the server is overloaded rather than hung.
+    pub fn mark_overloaded(&mut self, now: Clocks, budget: Duration) {
+        (self.overloaded, self.stalled) = (Some((now, budget)), None);
     }
 
-    /// Notes that the server makes no progress at all.
-    pub(super) fn stalled(&mut self, now: Clocks) {
-        (self.crowded, self.stalled) = (None, Some(now));
+    /// Records that the server makes no progress at all.
+    pub(super) fn mark_stalled(&mut self, now: Clocks) {
+        (self.overloaded, self.stalled) = (None, Some(now));
     }
 
-    /// Whether that was seen within the last `budget`.
+    /// Whether a stall was observed within the last `budget`.
     pub(super) fn is_stalled(&self, now: Clocks, budget: Duration) -> bool {
         self.stalled.is_some_and(|at| now.at_most_since(at) <= budget)
     }
 
-    /// How long probes may fail because of a crowd; `None` while there is none.
+    /// How long probes may fail because of overload. `None` if the server is not overloaded.
     #[must_use]
-    pub fn crowd_patience(&self, now: Clocks) -> Option<Duration> {
-        self.crowded
-            .filter(|(at, budget)| now.at_most_since(*at) <= *budget * CROWD_LASTS)
-            .map(|(_, budget)| budget * CROWD_PATIENCE)
+    pub fn overload_timeout(&self, now: Clocks) -> Option<Duration> {
+        self.overloaded
+            .filter(|(at, budget)| now.at_most_since(*at) <= *budget * OVERLOAD_TTL_BUDGETS)
+            .map(|(_, budget)| budget * OVERLOAD_BUDGETS)
     }
 
-    /// Whether a probe may be waiting for long, as it does in a crowd: that none has failed says little then.
+    /// Whether a probe may still be running with the long overload timeout. The absence of failures then proves little.
     #[must_use]
     pub fn may_wait_long(&self, now: Clocks) -> bool {
-        self.crowded.is_some_and(|(at, budget)| now.at_least_since(at) <= budget * CROWD_PATIENCE)
+        self.overloaded.is_some_and(|(at, budget)| now.at_least_since(at) <= budget * OVERLOAD_BUDGETS)
     }
 
-    /// Notes one result, and how long the probe `took`.
-    pub fn note(&mut self, kind: ProbeKind, now: Clocks, took: Duration, error: Option<String>) {
+    pub fn record(&mut self, kind: ProbeKind, now: Clocks, took: Duration, error: Option<String>) {
         match error {
             None => drop(self.failing.remove(&kind)),
             Some(error) => {
@@ -105,9 +102,9 @@ impl Health {
     }
 
     /// The server has made progress, so the probes that timed out get their whole budget again.
-    pub(super) fn forgive_timeouts(&mut self, now: Clocks, probe_timeout: Duration) {
+    pub(super) fn restart_timeouts(&mut self, now: Clocks, probe_timeout: Duration) {
         // A server that is quick at everything else and accepts no connection is not slow.
-        if self.crowd_patience(now).is_none() && self.failing.keys().eq([&ProbeKind::Connect]) {
+        if self.overload_timeout(now).is_none() && self.failing.keys().eq([&ProbeKind::Connect]) {
             return;
         }
         for failing in self.failing.values_mut().filter(|failing| failing.timed_out(probe_timeout)) {
@@ -119,21 +116,21 @@ impl Health {
         self.failing.values().all(|failing| failing.timed_out(probe_timeout))
     }
 
-    /// A probe that has failed for longer than `budget`, again and again, with its last error. One that was late once, because a
-    /// disk was busy for a moment, is none; in a crowd they have longer.
+    /// The last error of a probe that has kept failing for longer than `budget`. A single slow probe does not count. Overload
+    /// extends the budget.
     #[must_use]
     pub fn overdue(&self, now: Clocks, budget: Duration) -> Option<String> {
-        let budget = budget.max(self.crowd_patience(now).unwrap_or_default());
+        let budget = budget.max(self.overload_timeout(now).unwrap_or_default());
         self.failing.iter().find_map(|(kind, failing)| {
-            let (told, took) = failing.since;
-            let overdue = now.at_least_since(told) + took > budget;
+            let (failed_at, took) = failing.since;
+            let overdue = now.at_least_since(failed_at) + took > budget;
             overdue.then(|| format!("{} probe fails: {}", kind.as_str(), failing.error))
         })
     }
 
-    /// Whether the server does not even answer whoever is connected.
+    /// Whether the server fails to respond even on an established connection.
     #[must_use]
-    pub fn hangs(&self) -> bool {
+    pub fn is_hung(&self) -> bool {
         self.failing.contains_key(&ProbeKind::Kept)
     }
 
@@ -147,17 +144,17 @@ impl Health {
         !self.failing.is_empty()
     }
 
-    /// The failing probes in words; empty when all are well.
+    /// Describes the failing probes. Empty if all pass.
     #[must_use]
-    pub fn words(&self) -> String {
-        let words: Vec<String> =
+    pub fn describe(&self) -> String {
+        let parts: Vec<String> =
             self.failing.iter().map(|(kind, failing)| format!("{} probe: {}", kind.as_str(), failing.error)).collect();
-        words.join("; ")
+        parts.join("; ")
     }
 }
 
 impl ProbeKind {
-    /// The word used in metrics.
+    /// The label used in metrics.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -177,42 +174,42 @@ mod tests {
     }
 
     const BUDGET: Duration = Duration::from_millis(1500);
-    const TRIED: Duration = Duration::from_millis(500);
+    const PROBE_TIME: Duration = Duration::from_millis(500);
 
-    fn late(health: &mut Health, kind: ProbeKind, ms: u64) {
-        health.note(kind, at(ms), TRIED, Some("timeout".to_owned()));
+    fn time_out(health: &mut Health, kind: ProbeKind, ms: u64) {
+        health.record(kind, at(ms), PROBE_TIME, Some("timeout".to_owned()));
     }
 
     #[test]
-    fn one_probe_that_fails_for_longer_than_the_budget_is_enough() {
+    fn one_probe_failing_beyond_the_budget_is_overdue() {
         let mut health = Health::default();
-        health.note(ProbeKind::Kept, at(1500), TRIED, None);
+        health.record(ProbeKind::Kept, at(1500), PROBE_TIME, None);
         for ms in [1500, 2000, 2500] {
-            late(&mut health, ProbeKind::Connect, ms);
+            time_out(&mut health, ProbeKind::Connect, ms);
         }
         assert_eq!(health.overdue(at(2500), BUDGET), None);
         assert_eq!(health.overdue(at(2501), BUDGET).as_deref(), Some("connect probe fails: timeout"));
     }
 
     #[test]
-    fn a_write_that_was_slow_once_costs_no_primary() {
+    fn single_slow_write_probe_is_not_overdue() {
         let mut health = Health::default();
-        health.note(ProbeKind::Write, at(1000), Duration::from_millis(2), None);
+        health.record(ProbeKind::Write, at(1000), Duration::from_millis(2), None);
         // The next one began a second later and waited for a busy disk.
-        late(&mut health, ProbeKind::Write, 2500);
+        time_out(&mut health, ProbeKind::Write, 2500);
         assert_eq!(health.overdue(at(2600), BUDGET), None);
-        health.note(ProbeKind::Write, at(2700), Duration::from_millis(200), None);
+        health.record(ProbeKind::Write, at(2700), Duration::from_millis(200), None);
         assert_eq!(health.overdue(at(9000), BUDGET), None);
     }
 
     #[test]
-    fn a_crowd_is_given_time_while_it_lasts_but_not_for_ever() {
+    fn overload_extends_the_budget_up_to_a_limit() {
         let mut health = Health::default();
-        late(&mut health, ProbeKind::Kept, 500);
-        health.crowded(at(5000), BUDGET);
+        time_out(&mut health, ProbeKind::Kept, 500);
+        health.mark_overloaded(at(5000), BUDGET);
         assert_eq!(health.overdue(at(8000), BUDGET), None);
         assert!(health.overdue(at(8001), BUDGET).is_some(), "it is gone, and the server does not answer still");
-        health.crowded(at(23_900), BUDGET);
+        health.mark_overloaded(at(23_900), BUDGET);
         assert_eq!(health.overdue(at(24_000), BUDGET), None);
         assert!(health.overdue(at(24_001), BUDGET).is_some());
     }

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Member, ProbeKind, Server, What};
+use super::{Member, ProbeKind, Server, ServerMode};
 use crate::Reason;
 use crate::compat::{STALLED, UNHEALTHY};
-use crate::coordinator::enough;
+use crate::coordinator::enough_answers;
 use crate::ids::MemberId;
 use crate::message::NoticeKind;
 use crate::position::Position;
@@ -14,7 +14,7 @@ use crate::state::SyncMode;
 use crate::time::Clocks;
 
 /// A kill that can only lead to a restart waits for this many health budgets.
-const RESTART_PATIENCE: u32 = 4;
+const RESTART_BUDGETS: u32 = 4;
 /// After this many kills in a row, each server gets at least [`PROBATION`] to recover.
 const KILLS_MAX: u32 = 5;
 const PROBATION: Duration = Duration::from_secs(600);
@@ -25,26 +25,26 @@ pub(super) struct Stalls {
     /// The data volume did not complete its last probe in time.
     pub(super) disk: bool,
     /// When a kill last would have been useless. The server gets its whole budget after that.
-    excused: Option<Clocks>,
+    timer_reset: Option<Clocks>,
     /// Kills in a row of this member's server as a replica.
     replica_kills: u32,
 }
 
 impl Member {
-    pub(super) fn probed(&mut self, now: Clocks, kind: ProbeKind, took: Duration, error: Option<String>) {
+    pub(super) fn on_probe(&mut self, now: Clocks, kind: ProbeKind, took: Duration, error: Option<String>) {
         if kind == ProbeKind::Write && error.is_none() {
-            self.note_progress(now);
+            self.record_progress(now);
         }
-        // While a change of accounts waits for its acknowledgement nobody can log in (MySQL); the replicas are to blame.
-        let excused = kind == ProbeKind::Connect && self.sync.is_standing();
-        self.health.note(kind, now, took, error.filter(|_| !excused));
+        // MySQL blocks logins while an account change awaits its acknowledgement. That is not this server's fault.
+        let ignored = kind == ProbeKind::Connect && self.sync.commits_stalled();
+        self.health.record(kind, now, took, error.filter(|_| !ignored));
         if !self.is_serving() {
             // A demoted server gets no more write probes, so their last failure would never end.
-            self.health.note(ProbeKind::Write, now, took, None);
+            self.health.record(ProbeKind::Write, now, took, None);
         }
     }
 
-    pub(super) fn disk_probed(&mut self, stalled: bool) {
+    pub(super) fn on_disk_probe(&mut self, stalled: bool) {
         if std::mem::replace(&mut self.stalls.disk, stalled) != stalled {
             // The primary must learn within its health budget whether the stall is shared.
             self.last_renew = None;
@@ -56,30 +56,30 @@ impl Member {
         self.stalls.disk || self.health.writes_fail_with(Reason::DiskFull) || self.health.writes_fail_with(Reason::DiskFailed)
     }
 
-    pub(super) fn note_position(&mut self, now: Clocks, position: &Position) {
+    pub(super) fn record_position(&mut self, now: Clocks, position: &Position) {
         if self.health.has_advanced(position.amount()) {
-            self.note_progress(now);
+            self.record_progress(now);
         }
     }
 
-    fn note_progress(&mut self, now: Clocks) {
+    fn record_progress(&mut self, now: Clocks) {
         // The sessions of a stopped postmaster keep committing, but no client can connect.
         if !self.health.is_stalled(now, self.health_budget()) {
-            self.health.forgive_timeouts(now, self.state.settings.probe_timeout());
+            self.health.restart_timeouts(now, self.state.settings.probe_timeout());
         }
     }
 
     /// The time up to `now` counts neither against the server nor against its replicas.
     pub(super) fn restart_timers(&mut self, now: Clocks) {
-        self.stalls.excused = Some(now);
-        self.sync.excuse_replicas(now);
+        self.stalls.timer_reset = Some(now);
+        self.sync.restart_timers(now);
     }
 
     /// Whether the probes only time out, and the server has made progress within the stall tolerance.
     pub(super) fn is_only_slow(&self, now: Clocks) -> bool {
         let settings = &self.state.settings;
         let tolerated = self.health.overdue(now, Duration::from_millis(settings.stall_tolerance_ms)).is_none();
-        self.health.crowd_patience(now).is_some() || (tolerated && self.health.only_times_out(settings.probe_timeout()))
+        self.health.overload_timeout(now).is_some() || (tolerated && self.health.only_times_out(settings.probe_timeout()))
     }
 
     pub(super) fn watch_health(&mut self, now: Clocks) {
@@ -88,54 +88,57 @@ impl Member {
             return self.restart_timers(now);
         }
         // A diverged server that waits for its reclone may never have accepted a connection.
-        let closed = self.reclone.parted && self.status.is_none();
+        let closed = self.reclone.diverged && self.status.is_none();
         if self.state.paused || self.supervisor.is_none() || closed || !self.health.is_failing() {
             return;
         }
-        let patience = match &self.server {
-            Server::Up(What::Serving(_)) => self.primary_patience(now),
-            Server::Up(What::Following { .. } | What::Found | What::Detached | What::Frozen(..)) if self.op.is_none() => {
-                self.replica_patience(now)
+        let timeout = match &self.server {
+            Server::Up(ServerMode::Serving(_)) => self.primary_timeout(now),
+            Server::Up(ServerMode::Following { .. } | ServerMode::Found | ServerMode::Detached | ServerMode::Frozen(..))
+                if self.op.is_none() =>
+            {
+                self.replica_timeout(now)
             }
             _ => return,
         };
-        let Some(patience) = patience else {
-            self.stalls.excused = Some(now);
+        let Some(timeout) = timeout else {
+            self.stalls.timer_reset = Some(now);
             return;
         };
-        let is_excused = self.stalls.excused.is_some_and(|at| now.at_least_since(at) <= patience);
-        if let Some(failure) = self.health.overdue(now, patience).filter(|_| !is_excused) {
+        let in_grace = self.stalls.timer_reset.is_some_and(|at| now.at_least_since(at) <= timeout);
+        if let Some(failure) = self.health.overdue(now, timeout).filter(|_| !in_grace) {
             self.kill_unhealthy(now, &failure);
         }
     }
 
     /// How long the primary's probes may fail. `None` while a kill would not help.
-    fn primary_patience(&self, now: Clocks) -> Option<Duration> {
-        let age = self.age(now);
+    fn primary_timeout(&self, now: Clocks) -> Option<Duration> {
+        let age = self.primary_age(now);
         let is_stalled = self.health.is_stalled(now, self.health_budget());
-        let patience = if is_stalled { self.state.stall_patience() } else { self.state.health_patience(age) };
+        let timeout = if is_stalled { self.state.stall_timeout() } else { self.state.health_timeout(age) };
         if !is_stalled && age < PROBATION && self.state.unhealthy_streak() >= KILLS_MAX {
             return None;
         }
-        let candidates = || self.others().into_iter().filter(|id| self.state.is_candidate(*id));
-        let healthy: BTreeSet<MemberId> = self.others().into_iter().filter(|id| !self.sync.is_impaired(*id, now)).collect();
-        let can_freeze = self.state.sync.mode != SyncMode::Sync || enough(&self.state, &healthy);
+        let candidates = || self.other_databases().into_iter().filter(|id| self.state.is_candidate(*id));
+        let healthy: BTreeSet<MemberId> =
+            self.other_databases().into_iter().filter(|id| !self.sync.is_impaired(*id, now)).collect();
+        let can_freeze = self.state.sync.mode != SyncMode::Sync || enough_answers(&self.state, &healthy);
         // A promotion can arrive before the state that has the new sync set. The replicas have just answered its freeze.
-        let is_just_promoted = self.live_epoch() > Some(self.state.epoch);
+        let is_just_promoted = self.writable_epoch() > Some(self.state.epoch);
         if is_just_promoted || (can_freeze && candidates().any(|id| healthy.contains(&id))) {
-            return Some(patience);
+            return Some(timeout);
         }
         let is_shared = candidates().any(|id| self.sync.peer(id, now).is_some_and(|peer| peer.stalled));
         // On a full disk the server still answers reads, and it would not start again.
         let can_restart = !self.stalls.disk && !self.health.writes_fail_with(Reason::DiskFull);
-        (!is_shared && can_restart).then(|| patience.max(self.health_budget() * RESTART_PATIENCE))
+        (!is_shared && can_restart).then(|| timeout.max(self.health_budget() * RESTART_BUDGETS))
     }
 
     /// The same for a replica. It doubles with each restart that did not help.
-    fn replica_patience(&self, now: Clocks) -> Option<Duration> {
+    fn replica_timeout(&self, now: Clocks) -> Option<Duration> {
         let kills = self.recent_replica_kills(now);
-        let patience = (self.health_budget() * RESTART_PATIENCE).max(self.state.health_patience(Duration::ZERO));
-        (!self.stalls.disk && kills < KILLS_MAX).then(|| patience * (1 << kills.min(2)))
+        let timeout = (self.health_budget() * RESTART_BUDGETS).max(self.state.health_timeout(Duration::ZERO));
+        (!self.stalls.disk && kills < KILLS_MAX).then(|| timeout * (1 << kills.min(2)))
     }
 
     fn recent_replica_kills(&self, now: Clocks) -> u32 {
@@ -143,25 +146,25 @@ impl Member {
     }
 
     fn kill_unhealthy(&mut self, now: Clocks, failure: &str) {
-        let why = if self.health.is_stalled(now, self.health_budget()) {
+        let message = if self.health.is_stalled(now, self.health_budget()) {
             Reason::ServerStalled.tag(format!("{STALLED}: {failure}"))
         } else {
             format!("{UNHEALTHY}: {failure}")
         };
-        let reason = Reason::ServerUnhealthy.tag(why);
+        let reason = Reason::ServerUnhealthy.tag(message);
         if self.is_serving() {
             // A process that waits for a stuck disk does not exit, so the failover must not wait for the exit.
-            self.dying(NoticeKind::Exited { reason: reason.clone() });
+            self.report_dying(NoticeKind::Exited { reason: reason.clone() });
         } else {
             self.stalls.replica_kills = self.recent_replica_kills(now) + 1;
         }
-        self.doom(&reason);
+        self.kill(&reason);
     }
 
     /// How long this member has been primary. Unlimited if its agent has restarted since.
-    fn age(&self, now: Clocks) -> Duration {
+    fn primary_age(&self, now: Clocks) -> Duration {
         let newest = self.record.appointed.as_ref().is_some_and(|(epoch, _)| *epoch == self.state.epoch);
-        self.appointed_at.filter(|_| newest).map_or(Duration::MAX, |at| now.at_least_since(at))
+        self.promoted_at.filter(|_| newest).map_or(Duration::MAX, |at| now.at_least_since(at))
     }
 
     pub(super) fn health_budget(&self) -> Duration {

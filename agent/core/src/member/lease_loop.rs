@@ -2,39 +2,37 @@
 
 use std::time::Duration;
 
-use super::{Goal, Member, Output, Server, What};
+use super::{Goal, Member, Output, Server, ServerMode};
 use crate::compat::BEING_REPLACED;
 use crate::ids::Epoch;
 use crate::message::{Renew, RenewReply};
 use crate::time::{Clocks, Deadline};
 
-// === impl Member ===
-
 impl Member {
-    /// The epoch for which a lease is wanted: appointed, not vacated, not doomed.
-    pub(super) fn lease_wanted(&self) -> Option<Epoch> {
-        if self.dying || self.server == Server::Up(What::Doomed) {
+    /// The epoch that needs a lease: the member is its primary, has not stepped down, and is not killing its server.
+    pub(super) fn lease_epoch(&self) -> Option<Epoch> {
+        if self.dying || self.server == Server::Up(ServerMode::Doomed) {
             return None;
         }
-        let appointed = match &self.goal {
+        let current = match &self.goal {
             Goal::Serve { epoch, .. } => Some(*epoch),
-            _ => self.live_epoch(),
+            _ => self.writable_epoch(),
         };
-        appointed.filter(|epoch| *epoch > self.record.vacated && *epoch >= self.state.epoch)
+        current.filter(|epoch| *epoch > self.record.vacated && *epoch >= self.state.epoch)
     }
 
-    /// Sends a report at each renew interval, and at once after an appointment. A lease is asked only while a supervisor
-    /// is there to enforce it.
+    /// Sends a report every renewal interval, and immediately after a promotion. Requests a lease only while a supervisor can
+    /// enforce it.
     pub(super) fn renew(&mut self, now: Clocks) {
-        let interval = self.holder.scaled(self.state.settings.renew_interval(), self.state.settings.lease());
+        let interval = self.lease.scaled(self.state.settings.renew_interval(), self.state.settings.lease());
         // After a stall, a failover may be close.
         let interval = if self.is_serving() && self.misses_renewals(now) { interval / 2 } else { interval };
         if self.last_renew.is_some_and(|last| now.at_most_since(last) < interval) {
             return;
         }
         self.last_renew = Some(now);
-        let lease_for = self.lease_wanted().filter(|_| self.supervisor.is_some());
-        let request = self.holder.request(now);
+        let lease_for = self.lease_epoch().filter(|_| self.supervisor.is_some());
+        let request = self.lease.request(now);
         let renew = Renew {
             from: self.config.id,
             incarnation: self.config.incarnation,
@@ -46,29 +44,29 @@ impl Member {
         self.out.push_back(Output::Renew(Box::new(renew)));
     }
 
-    /// An idle member reports with the last look at its server before the report is due: that is fresher, and spares a wake-up.
+    /// An idle member reports right after the last status poll of the interval. The report is fresher, and it saves a wake-up.
     pub(super) fn renew_with_status(&mut self, now: Clocks) {
-        let (interval, pace) = (self.state.settings.renew_interval(), self.status_pace(now));
-        let is_last = |since: Duration| since + pace > interval + interval / 10;
-        if pace > crate::pace::LOOK && self.last_renew.is_some_and(|last| is_last(now.at_least_since(last))) {
+        let (interval, poll) = (self.state.settings.renew_interval(), self.poll_interval(now));
+        let is_last = |since: Duration| since + poll > interval + interval / 10;
+        if poll > crate::pace::STATUS_POLL && self.last_renew.is_some_and(|last| is_last(now.at_least_since(last))) {
             self.last_renew = None;
         }
     }
 
-    pub(super) fn renewed(&mut self, now: Clocks, reply: RenewReply) {
-        self.answered = Some(now);
+    pub(super) fn on_renew_reply(&mut self, now: Clocks, reply: RenewReply) {
+        self.last_reply = Some(now);
         match reply {
             RenewReply::Granted { request, epoch, lease_ms, peers, sole_voter } => {
-                self.take_grant(now, request, epoch, lease_ms, sole_voter);
+                self.accept_grant(now, request, epoch, lease_ms, sole_voter);
                 // Replicas show the progress of a server that is too busy to report it.
                 let received = peers.iter().filter(|peer| peer.followed == epoch).filter_map(|peer| peer.position.as_ref());
-                received.for_each(|position| self.note_position(now, position));
-                self.sync.peers(now, peers, &self.state.settings);
+                received.for_each(|position| self.record_position(now, position));
+                self.sync.set_peers(now, peers, &self.state.settings);
                 self.watch_backlog(now);
             }
             RenewReply::Noted { primary_holds, service_pending, successor_soon, writable_ago_ms, .. } => {
-                self.primary_held = primary_holds.map(|position| (now, position));
-                self.hear_last_writable(now, writable_ago_ms);
+                self.primary_position = primary_holds.map(|position| (now, position));
+                self.on_last_writable(now, writable_ago_ms);
                 if service_pending {
                     self.extend_drain(now);
                 }
@@ -81,51 +79,51 @@ impl Member {
         }
     }
 
-    /// Takes a grant, and arms the switch with it *before* anything that could make the server writable.
-    pub(super) fn take_grant(&mut self, now: Clocks, request: u64, epoch: Epoch, lease_ms: u64, sole_voter: bool) {
-        if self.lease_wanted() != Some(epoch) {
+    /// Arms the dead-man's switch with the grant *before* anything can make the server writable.
+    pub(super) fn accept_grant(&mut self, now: Clocks, request: u64, epoch: Epoch, lease_ms: u64, sole_voter: bool) {
+        if self.lease_epoch() != Some(epoch) {
             return;
         }
-        let Some(deadline) = self.holder.granted(request, epoch, Duration::from_millis(lease_ms)) else { return };
+        let Some(deadline) = self.lease.granted(request, epoch, Duration::from_millis(lease_ms)) else { return };
         if !deadline.over_for_holder(now) {
             self.fencing.granted(now, deadline, sole_voter && self.state.members.len() == 1);
             self.out.push_back(Output::Arm { epoch, deadline });
         }
     }
 
-    pub(super) fn armed(&mut self, epoch: Epoch, deadline: Deadline, ok: bool) {
-        if self.lease_wanted() != Some(epoch) {
+    pub(super) fn on_armed(&mut self, epoch: Epoch, deadline: Deadline, ok: bool) {
+        if self.lease_epoch() != Some(epoch) {
             return;
         }
         if ok {
             let later = self.armed.filter(|(armed, _)| *armed == epoch).map_or(deadline, |(_, old)| old.later(deadline));
             self.armed = Some((epoch, later));
             self.fencing.armed(deadline);
-        } else if self.live_epoch() != Some(epoch) {
-            // Not writable yet, and nobody would stop it: give the appointment back.
-            self.vacate(epoch, "the supervisor refused the deadline", None, None);
+        } else if self.writable_epoch() != Some(epoch) {
+            // The server is not writable yet, and nothing would fence it. Decline the promotion.
+            self.step_down(epoch, "the supervisor refused the deadline", None, None);
         }
     }
 
-    /// An appointment that gets no lease in time is given back: the coordinator may be replacing it already, and would wait for
-    /// its end for ever.
-    pub(super) fn give_back(&mut self, now: Clocks) {
+    /// Declines a promotion that gets no lease in time. A coordinator that is already replacing this member would otherwise wait
+    /// forever for it to step down.
+    pub(super) fn expire_promotion(&mut self, now: Clocks) {
         let Goal::Serve { epoch, .. } = self.goal else { return };
-        let patience = Duration::from_millis(self.state.settings.failover.serving_timeout_ms);
-        // A doomed server may be writable until its end is told: that end vacates the epoch, nothing earlier.
-        let doomed = self.server == Server::Up(What::Doomed);
-        if doomed || self.op.is_some() || self.appointed_at.is_none_or(|at| now.at_least_since(at) < patience) {
+        let timeout = Duration::from_millis(self.state.settings.failover.serving_timeout_ms);
+        // A server that is being killed may be writable until its exit is reported. Only that exit ends the epoch.
+        let is_killing = self.server == Server::Up(ServerMode::Doomed);
+        if is_killing || self.op.is_some() || self.promoted_at.is_none_or(|at| now.at_least_since(at) < timeout) {
             return;
         }
         self.decline(epoch, "no lease was granted in time");
     }
 
-    /// Vacates an epoch in which the server was never promoted.
-    pub(super) fn decline(&mut self, epoch: Epoch, why: &str) {
+    /// Steps down from an epoch in which the server was never promoted.
+    pub(super) fn decline(&mut self, epoch: Epoch, reason: &str) {
         if let Some((armed, _)) = self.armed.take() {
             self.out.push_back(Output::Disarm { epoch: armed });
         }
-        self.holder.clear();
-        self.vacate(epoch, why, None, None);
+        self.lease.clear();
+        self.step_down(epoch, reason, None, None);
     }
 }

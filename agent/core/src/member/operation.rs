@@ -2,7 +2,7 @@
 
 use super::apply_time::Backlog;
 use crate::ids::MemberId;
-use crate::message::{Receiver, Unfit};
+use crate::message::{Ineligible, Receiver};
 use crate::position::Position;
 
 /// An operation on the local server; one at a time.
@@ -10,26 +10,25 @@ use crate::position::Position;
 pub enum Op {
     /// Initialise an empty data directory.
     Initialise,
-    /// Start the server, wait until it answers, recover what it holds.
+    /// Start the server, wait until it responds, and recover what it had received.
     Start,
-    /// End the recovery of a server that lets nobody in before it has, and that wrote its data last. Leaves it stopped.
+    /// End the recovery of a server that accepts no connections until then, and was the last writer of its data. Leaves it stopped.
     EndRecovery,
-    /// Stop receiving, tell what it holds.
+    /// Stop receiving and report the position.
     Freeze {
-        /// Receive up to this first.
+        /// The position to receive before freezing.
         reach: Option<Position>,
     },
-    /// Receive from a primary.
+    /// Replicate from a primary.
     Follow {
-        /// Whose.
         primary: MemberId,
         /// Whether it may acknowledge.
         acknowledges: bool,
-        /// Whether its kernel alone may have what it acknowledges.
+        /// Whether it may acknowledge before fsync.
         unsynced: bool,
-        /// What the primary holds at least, to compare histories with; `None`: its stream was followed before.
+        /// A lower bound of the primary's position, to detect divergence. `None` if it has already followed this primary.
         primary_holds: Option<Position>,
-        /// What this server holds, where a freeze has told it exactly.
+        /// This server's exact position, if a freeze has determined it.
         mine: Option<Position>,
     },
     /// Stop the receiver until the next [`Op::Follow`], because its connection is silent.
@@ -41,7 +40,7 @@ pub enum Op {
         /// PostgreSQL: the number of the new timeline, where it is not the next one.
         timeline: Option<u32>,
     },
-    /// Make the stop of a switchover short, while writes go on.
+    /// Prepare a quick shutdown for a switchover, while writes continue.
     PrepareStop,
     /// Stop writes for a switchover, and take the final position.
     Demote,
@@ -51,34 +50,32 @@ pub enum Op {
     Stop,
     /// Admit clients.
     Admit,
-    /// Put data that lie ready beside its own in their place, and keep those. Leaves the server stopped. Done, too, where it was done
-    /// before; refused only where there is nothing to put in.
+    /// Swap in a prepared data directory and retain the old one. Leaves the server stopped. It is idempotent, and is refused only
+    /// if there is nothing to swap in.
     TakeIn {
-        /// Whose data there are now.
+        /// The current data incarnation.
         now: u64,
-        /// Whose data there are then.
+        /// The data incarnation after the swap.
         life: u64,
-        /// They were restored; else an earlier one has kept them.
+        /// The data are newly restored, rather than retained by an earlier swap.
         new: bool,
     },
-    /// Make the data the primary's: by a copy, which is swapped in, or by a rewind. Leaves the server stopped.
+    /// Replace the data with a clone, or rewind them. Leaves the server stopped.
     Reclone {
-        /// From whom.
         donor: MemberId,
-        /// Change only what differs. If that fails and was not refused, the data are worth nothing.
+        /// Change only what differs. A rewind that fails, other than by refusal, leaves the data unusable.
         rewind: bool,
     },
 }
 
-/// What brings a server on that is being started and needs more than it holds before it lets anybody in (PostgreSQL).
+/// How to help a starting PostgreSQL server that needs more WAL before it accepts connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Aid {
-    /// Nothing, for now.
+pub enum StartupAid {
     #[default]
     None,
-    /// To know whether this primary serves: see [`super::Input::Serves`].
+    /// Check whether this primary is writable: see [`super::Input::Serves`].
     Find(MemberId),
-    /// To receive from this primary, without acknowledging.
+    /// Stream from this primary, without acknowledging.
     Receive(MemberId),
     /// [`Op::EndRecovery`].
     EndRecovery,
@@ -87,64 +84,58 @@ pub enum Aid {
 /// How an operation ended.
 #[derive(Clone, Debug)]
 pub enum OpOutcome {
-    /// It did what it says.
     Done,
-    /// `Start`, `Freeze`: the server and what it holds. `Stop`: the same, and without `unfit` all of that was applied, and so is on its
-    /// disk.
+    /// The server's position after `Start`, `Freeze` or `Stop`. After `Stop` without `unfit`, all of it is applied and on disk.
     Held {
-        /// Received or executed.
+        /// Includes transactions that are received but not applied.
         position: Position,
-        /// What its transactions carry.
+        /// The server UUID (MySQL) or server ID (MariaDB) in its GTIDs.
         origin: String,
-        /// Identity of the database.
+        /// PostgreSQL's system identifier.
         system_id: String,
         /// Why it cannot be promoted.
-        unfit: Option<Unfit>,
+        unfit: Option<Ineligible>,
     },
-    /// `Start`: the server has replayed all that it holds and waits for more, and [`Aid::EndRecovery`] is all that helps.
+    /// `Start`: the server has replayed all its WAL and waits for more. Only [`StartupAid::EndRecovery`] helps.
     Waits,
     /// `Demote`: fenced or stopped, with the final position where it is known.
     Final {
-        /// The final position.
         position: Option<Position>,
         /// Whether the server process has ended.
         stopped: bool,
     },
-    /// It failed.
     Failed {
-        /// Why, for people.
         reason: String,
         /// Nothing has changed.
         refused: bool,
-        /// Only a copy helps.
+        /// Only a reclone helps.
         diverged: bool,
-        /// It may have been done, or may still be.
+        /// The operation may have taken effect, or may still do so.
         unknown: bool,
     },
 }
 
-/// The server as it was last seen.
+/// The last observed status of the server.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ServerFacts {
-    /// Whether it says that it is writable.
+    /// As reported by the server itself.
     pub writable: bool,
-    /// Received or executed.
+    /// Includes transactions that are received but not applied.
     pub position: Position,
-    /// What its transactions carry.
+    /// The server UUID (MySQL) or server ID (MariaDB) in its GTIDs.
     pub origin: String,
-    /// Identity of the database.
+    /// PostgreSQL's system identifier.
     pub system_id: String,
-    /// Its version, as it says itself.
     pub version: String,
-    /// Its stream; `None` where nothing tries to receive.
+    /// The replication connection. `None` if the receiver is stopped.
     pub receiver: Option<Receiver>,
     /// Whether the receiver can acknowledge.
     pub acknowledges: bool,
-    /// Whether the receiver stopped because histories have parted.
+    /// Whether the receiver stopped because the histories have diverged.
     pub diverged: bool,
     /// The receiver's error.
     pub error: String,
-    /// Age of what is applied, ms.
+    /// The apply lag.
     pub lag_ms: u64,
     /// See [`crate::message::Report::unapplied`].
     pub unapplied: Option<u64>,
@@ -152,13 +143,11 @@ pub struct ServerFacts {
     pub unapplied_bytes: Option<u64>,
     /// Whether clients are admitted.
     pub open: bool,
-    /// Commits wait for replicas now, and those have acknowledged so much; the same text again: nothing more.
+    /// While commits wait for replicas, how much these have acknowledged. An unchanged text means no progress.
     pub waits_at: Option<String>,
-    /// Its primary is known by another certificate than the receiver was told: it is to be set up anew.
+    /// The primary's certificate has changed, so the receiver must be reconfigured.
     pub outdated: bool,
 }
-
-// === impl ServerFacts ===
 
 impl ServerFacts {
     /// Whether it is connected to its primary.
@@ -174,8 +163,6 @@ impl ServerFacts {
         Some(Backlog { applied, pending, pending_bytes: self.unapplied_bytes.unwrap_or(0) })
     }
 }
-
-// === impl Op ===
 
 impl Op {
     /// All names, for metrics.

@@ -1,42 +1,40 @@
-//! Accepts or refuses the coordinator's orders, and records the resulting promises.
+//! Accepts or refuses the coordinator's orders, and persists what the member has agreed to.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Goal, Member, Op, Output, RunningOp, Server, What};
+use super::{Goal, Member, Op, Output, RunningOp, Server, ServerMode};
 use crate::ids::{Ballot, Epoch, MemberId};
 use crate::message::{Announce, Answer, Order};
 use crate::position::Position;
 use crate::state::ClusterState;
 use crate::time::Clocks;
 
-/// Orders that wait for one freeze.
+/// How many orders may wait for the same freeze.
 const TOKENS_MAX: usize = 16;
-/// Why a member neither answers nor is appointed: nobody can say whose data it has.
-const EXCHANGES: &str = "its data directory is being swapped";
-/// Why a member is not appointed whose data are of no use.
-pub(super) const TO_BE_COPIED: &str = "must be recloned";
-
-// === impl Member ===
+/// Refuses a freeze or promotion while the data incarnation is uncertain.
+const SWAP_IN_PROGRESS: &str = "its data directory is being swapped";
+/// Why a member with unusable data is not promoted.
+pub(super) const NEEDS_RECLONE: &str = "must be recloned";
 
 impl Member {
-    pub(super) fn take_state(&mut self, state: Arc<ClusterState>) {
+    pub(super) fn on_state(&mut self, state: Arc<ClusterState>) {
         if state.epoch < self.state.epoch {
             return;
         }
         if state.epoch > self.state.epoch {
-            self.primary_held = None;
+            self.primary_position = None;
         }
         self.state = state;
-        self.recall();
-        if let Some(live) = self.live_epoch()
+        self.clear_recovered_loss();
+        if let Some(live) = self.writable_epoch()
             && self.state.epoch > live
         {
-            self.doom(&format!("{} was selected as primary", self.state.epoch));
+            self.kill(&format!("{} was selected as primary", self.state.epoch));
         }
     }
 
-    pub(super) fn order(&mut self, now: Clocks, token: u64, order: Order) {
+    pub(super) fn on_order(&mut self, now: Clocks, token: u64, order: Order) {
         let refusal = self.refusal(&order);
         if let Some(reason) = refusal {
             self.out.push_back(Output::Answer { token, answer: Answer::Refused { reason } });
@@ -48,7 +46,7 @@ impl Member {
                 self.donor = donor;
                 self.order_follow(ballot, epoch, primary, sync_version);
                 self.sync_hint = Some((epoch, sync_version, in_sync_set));
-                self.primary_holds = primary_holds;
+                self.primary_min_position = primary_holds;
                 self.out.push_back(Output::Answer { token, answer: Answer::Accepted });
             }
             Order::Promote { ballot, epoch, grant, required_acks, timeline, commit_ms, .. } => {
@@ -67,7 +65,7 @@ impl Member {
         }
     }
 
-    /// Why an order is not obeyed.
+    /// Why an order is refused.
     fn refusal(&mut self, order: &Order) -> Option<String> {
         if self.config.witness {
             return Some("a witness has no database".to_owned());
@@ -78,49 +76,51 @@ impl Member {
         let epoch = order.epoch();
         match order {
             Order::Initialise { .. } => {
-                let fits = self.newest_epoch() == Epoch(0) && !self.record.has_data && self.empty_dir;
-                (!fits).then(|| "the data directory is not empty, or the cluster has had a primary".to_owned())
+                let is_new = self.newest_epoch() == Epoch(0) && !self.record.has_data && self.empty_dir;
+                (!is_new).then(|| "the data directory is not empty, or the cluster has had a primary".to_owned())
             }
             _ if epoch < self.newest_epoch() => Some(format!("{epoch} is older than {}", self.newest_epoch())),
             Order::Freeze { forced, .. } => self.freeze_refusal(epoch, *forced),
             Order::Follow { primary, .. } => {
-                let own = *primary == self.config.id || self.live_epoch() == Some(epoch);
-                own.then(|| format!("is itself the primary of {epoch}"))
+                let is_primary = *primary == self.config.id || self.writable_epoch() == Some(epoch);
+                is_primary.then(|| format!("is itself the primary of {epoch}"))
             }
             Order::Promote { .. } => self.promote_refusal(epoch),
             Order::Demote { .. } => match &self.server {
-                Server::Up(What::Serving(live)) if *live == epoch => None,
-                Server::Up(What::Demoting(live)) if *live == epoch => Some("is being demoted".to_owned()),
+                Server::Up(ServerMode::Serving(live)) if *live == epoch => None,
+                Server::Up(ServerMode::Demoting(live)) if *live == epoch => Some("is being demoted".to_owned()),
                 _ => Some(format!("is not the primary of {epoch}")),
             },
         }
     }
 
     fn freeze_refusal(&mut self, epoch: Epoch, forced: bool) -> Option<String> {
-        if self.live_epoch().is_some_and(|live| live <= epoch) {
-            // The coordinator replaces us: whatever it knows, two of us must not write.
-            self.doom("a change of primary is in progress");
+        if self.writable_epoch().is_some_and(|live| live <= epoch) {
+            // The coordinator is replacing this primary. Whatever its reason, there must not be two writers.
+            self.kill("a change of primary is in progress");
             return Some("was primary and is fencing itself".to_owned());
         }
         if self.record.exchange.is_some() {
-            return Some(EXCHANGES.to_owned());
+            return Some(SWAP_IN_PROGRESS.to_owned());
         }
         if self.expects_leave() {
             return Some("is shutting down".to_owned());
         }
-        // It may be the only one left that holds what was acknowledged.
+        // This member may have the only remaining copy of acknowledged writes.
         if self.in_sync_set(epoch) {
-            self.forget_what_may_wait();
+            self.cancel_deferrable_reclone();
         }
-        // A history that had parted was not acknowledged in this epoch: whoever is waited for may answer. Data that a person gave up
-        // may lack anything.
-        if self.reclone.wanted.is_some() && !self.reclone.parted && !forced {
-            return Some(TO_BE_COPIED.to_owned());
+        // A diverged member may answer, because its extra writes were not acknowledged in this epoch. Data that an operator has
+        // discarded may lack anything.
+        if self.reclone.reason.is_some() && !self.reclone.diverged && !forced {
+            return Some(NEEDS_RECLONE.to_owned());
         }
-        self.deserted = self.is_opening();
+        self.failover_pending = self.is_starting();
         match (&self.server, self.op.as_ref().map(|running| &running.op)) {
             (_, Some(Op::Reclone { .. })) => Some("is being recloned".to_owned()),
-            (Server::Up(What::Doomed) | Server::Down { .. } | Server::Unknown, _) => Some("its server is not running".to_owned()),
+            (Server::Up(ServerMode::Doomed) | Server::Down { .. } | Server::Unknown, _) => {
+                Some("its server is not running".to_owned())
+            }
             _ if self.supervisor.is_none() => Some("its supervisor does not answer".to_owned()),
             _ => None,
         }
@@ -134,23 +134,25 @@ impl Member {
             return Some(format!("has stopped replicating {epoch} for a failover"));
         }
         if self.record.exchange.is_some() {
-            return Some(EXCHANGES.to_owned());
+            return Some(SWAP_IN_PROGRESS.to_owned());
         }
-        if let Some(why) = self.forgot_floor(epoch) {
-            return Some(why);
+        if let Some(reason) = self.reboot_refusal(epoch) {
+            return Some(reason);
         }
         let Some(nonce) = self.supervisor else { return Some("its supervisor does not answer".to_owned()) };
-        if self.record.appointed.is_some_and(|(appointed, under)| appointed == epoch && under != nonce) {
+        if self.record.appointed.is_some_and(|(recorded, supervisor)| recorded == epoch && supervisor != nonce) {
             return Some(format!("the promotion in {epoch} names another supervisor"));
         }
         match (&self.server, &self.goal) {
-            (Server::Up(What::Doomed) | Server::Down { .. } | Server::Unknown, _) => Some("its server is not running".to_owned()),
-            (Server::Up(What::Demoting(_)), _) => Some("is being demoted".to_owned()),
+            (Server::Up(ServerMode::Doomed) | Server::Down { .. } | Server::Unknown, _) => {
+                Some("its server is not running".to_owned())
+            }
+            (Server::Up(ServerMode::Demoting(_)), _) => Some("is being demoted".to_owned()),
             _ => None,
         }
     }
 
-    fn order_freeze(&mut self, token: u64, ballot: Ballot, epoch: Epoch, reach: Option<Position>) {
+    fn order_freeze(&mut self, token: u64, ballot: Ballot, epoch: Epoch, catch_up_to: Option<Position>) {
         if let Goal::Freeze { ballot: promised, epoch: up_to, tokens, .. } = &mut self.goal
             && *promised == ballot
             && *up_to == epoch
@@ -160,29 +162,29 @@ impl Member {
             }
             return;
         }
-        self.give_up_goal("superseded by a newer command");
+        self.abandon_goal("superseded by a newer command");
         self.goal_seq = self.persist(|record| {
             record.ballot = ballot;
             record.frozen = Some((ballot, epoch));
         });
-        self.goal = Goal::Freeze { ballot, epoch, reach, tokens: vec![token] };
+        self.goal = Goal::Freeze { ballot, epoch, reach: catch_up_to, tokens: vec![token] };
     }
 
     fn order_follow(&mut self, ballot: Ballot, epoch: Epoch, primary: MemberId, sync_version: u64) {
-        if self.live_epoch().is_some() {
-            self.doom(&format!("{epoch} belongs to {primary}"));
+        if self.writable_epoch().is_some() {
+            self.kill(&format!("{epoch} belongs to {primary}"));
         }
-        self.deserted = false;
-        let wanted = Goal::Follow { epoch, primary };
-        if self.goal == wanted && self.record.frozen.is_none() && self.record.newest == epoch {
+        self.failover_pending = false;
+        let goal = Goal::Follow { epoch, primary };
+        if self.goal == goal && self.record.frozen.is_none() && self.record.newest == epoch {
             if ballot > self.record.ballot {
                 self.persist(|record| record.ballot = ballot);
             }
             return;
         }
-        self.give_up_goal("thawed");
-        // A server that runs receives at once; see `yields_history`.
-        let runs = matches!(&self.server, Server::Up(what) if *what != What::Doomed) && !self.is_unheard();
+        self.abandon_goal("thawed");
+        // A running server starts receiving immediately: see `clear_wrote_last`.
+        let runs = matches!(&self.server, Server::Up(mode) if *mode != ServerMode::Doomed) && !self.awaits_first_status();
         self.goal_seq = self.persist(|record| {
             record.wrote_last &= !runs;
             record.ballot = ballot;
@@ -193,7 +195,7 @@ impl Member {
         self.version_seq = self.goal_seq;
         self.follow_not_before = None;
         self.follow_failures = 0;
-        self.goal = wanted;
+        self.goal = goal;
     }
 
     fn order_promote(
@@ -209,7 +211,7 @@ impl Member {
             return;
         }
         let Some(nonce) = self.supervisor else { return };
-        self.give_up_goal("appointed");
+        self.abandon_goal("appointed");
         self.goal_seq = self.persist(|record| {
             record.ballot = ballot;
             record.frozen = None;
@@ -219,25 +221,25 @@ impl Member {
             record.has_data = true;
         });
         self.goal = Goal::Serve { epoch, required_acks };
-        // By force, it may have been one that was to be copied: its history is the cluster's now.
+        // A forced failover may promote a member that awaited a reclone. Its history is now the cluster's.
         self.reclone = super::Reclone::default();
-        self.appointed_at = Some(now);
-        self.publish_marks = BTreeMap::from([("promote".to_owned(), commit_ms)]);
+        self.promoted_at = Some(now);
+        self.phases_ms = BTreeMap::from([("promote".to_owned(), commit_ms)]);
         self.last_renew = None;
         if let Some((request, lease_ms)) = grant {
-            self.take_grant(now, request, epoch, lease_ms, false);
+            self.accept_grant(now, request, epoch, lease_ms, false);
         }
     }
 
     fn order_demote(&mut self, token: u64, ballot: Ballot, epoch: Epoch) {
-        self.give_up_goal("demoted");
+        self.abandon_goal("demoted");
         self.goal_seq = self.persist(|record| record.ballot = ballot);
         self.goal = Goal::Demote { epoch, token, prepared: false };
     }
 
-    /// Answers the orders that wait for a goal which is given up. An operation of that goal ends by itself, but asks nobody any
-    /// more who may be dead: the next goal's stands behind it.
-    pub(super) fn give_up_goal(&mut self, why: &str) {
+    /// Refuses the orders that await the current goal. Its running operation finishes, but stops waiting for possibly dead
+    /// members, because it blocks the next goal's operation.
+    pub(super) fn abandon_goal(&mut self, reason: &str) {
         if matches!(self.op, Some(RunningOp { op: Op::Follow { .. }, .. })) {
             self.out.push_back(Output::Supersede);
         }
@@ -247,7 +249,7 @@ impl Member {
             _ => Vec::new(),
         };
         for token in tokens {
-            self.out.push_back(Output::Answer { token, answer: Answer::Refused { reason: why.to_owned() } });
+            self.out.push_back(Output::Answer { token, answer: Answer::Refused { reason: reason.to_owned() } });
         }
     }
 

@@ -1,4 +1,4 @@
-//! A member's memory of when the cluster last took writes. Outages are measured from that moment.
+//! Tracks when the cluster last took writes. Outages are measured from that moment.
 
 use std::time::Duration;
 
@@ -16,17 +16,15 @@ pub(super) struct OutageClock {
     stalled: Duration,
 }
 
-// === impl Member ===
-
 impl Member {
     /// Runs before each event, so a server that crashes counts as writable until its exit is reported.
     pub(super) fn observe_writes(&mut self, now: Clocks) {
-        let commits_return = self.sync.has_enough() && !self.sync.is_standing();
-        if !self.may_write(now) || !commits_return || self.health.hangs() {
+        let commits_return = self.sync.has_enough_acks() && !self.sync.commits_stalled();
+        if !self.may_write(now) || !commits_return || self.health.is_hung() {
             self.outage.interrupted = true;
             return;
         }
-        let observed_in = self.live_epoch();
+        let observed_in = self.writable_epoch();
         let before = self.outage.known.replace((now, LastWritable { ago_ms: 0, observed_in }));
         if std::mem::take(&mut self.outage.interrupted)
             && let Some((at, _)) = before.filter(|(_, before)| before.observed_in == observed_in)
@@ -35,9 +33,9 @@ impl Member {
         }
     }
 
-    /// Takes the leader's answer to a report.
-    pub(super) fn hear_last_writable(&mut self, now: Clocks, ago_ms: Option<u64>) {
-        // An older leader tells nothing. A live replication stream is then the best evidence.
+    /// Handles the value in the leader's reply to a report.
+    pub(super) fn on_last_writable(&mut self, now: Clocks, ago_ms: Option<u64>) {
+        // An older leader does not send it. A live replication stream is then the best evidence.
         let streamed_ago_ms =
             || self.report(now).receiver.filter(|receiver| receiver.connected).map(|receiver| receiver.silent_ms);
         let is_serving = self.state.phase_of(self.state.epoch) == Some(&Phase::Serving);
@@ -49,8 +47,8 @@ impl Member {
 
     /// Notes that the cluster took writes `ago_ms` before `at`, according to the leader or to this agent's predecessor.
     pub fn learn_last_writable(&mut self, at: Clocks, ago_ms: u64) {
-        let knows_better = self.outage.known.is_some_and(|(_, known)| known.observed_in == Some(self.newest_epoch()));
-        if !knows_better {
+        let is_first_hand = self.outage.known.is_some_and(|(_, known)| known.observed_in == Some(self.newest_epoch()));
+        if !is_first_hand {
             self.outage.known = Some((at, LastWritable { ago_ms, observed_in: None }));
         }
     }

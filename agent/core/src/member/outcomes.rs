@@ -3,56 +3,55 @@
 use std::time::Duration;
 
 use super::backoff::{BACK_OFF_MAX, back_off};
-use super::orders::TO_BE_COPIED;
-use super::{Goal, HeldFacts, Member, Op, OpOutcome, Output, Server, What};
+use super::orders::NEEDS_RECLONE;
+use super::{FrozenFacts, Goal, Member, Op, OpOutcome, Output, Server, ServerMode};
 use crate::ids::{EngineKind, Epoch, MemberId};
-use crate::message::{Answer, Unfit};
+use crate::message::{Answer, Ineligible};
 use crate::time::Clocks;
 
-/// Pause after the second whole copy that led to no stream; it doubles, up to a limit.
-const BETWEEN_COPIES: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(600));
+/// The initial and the maximum pause after the second full clone that did not lead to replication. It doubles.
+const RECLONE_PAUSE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(600));
 /// A clone that fails sooner has hardly loaded the primary, and does not count toward the limit.
 const COSTLY_CLONE: Duration = Duration::from_secs(60);
 /// Pause after the first failed attempt to follow.
 const FOLLOW_RETRY: Duration = Duration::from_millis(300);
 
-// === impl Member ===
-
 impl Member {
-    pub(super) fn op_done(&mut self, now: Clocks, id: u64, outcome: OpOutcome) {
+    pub(super) fn on_op_done(&mut self, now: Clocks, id: u64, outcome: OpOutcome) {
         let Some(running) = self.op.take_if(|running| running.id == id) else { return };
         if let OpOutcome::Failed { reason, .. } = &outcome {
-            self.trouble.clone_from(reason);
+            self.problem.clone_from(reason);
         } else if !matches!(running.op, Op::Admit | Op::Freeze { .. }) {
-            self.trouble.clear();
+            self.problem.clear();
         }
         match (running.op, outcome) {
             (Op::Start, OpOutcome::Held { .. }) => {
                 if matches!(self.server, Server::Down { .. }) {
-                    // It may be the newer server again that its data need.
-                    self.forget_what_may_wait();
-                    self.came_up(now, What::Detached);
+                    // The newer server version that the data need may have been reinstalled.
+                    self.cancel_deferrable_reclone();
+                    self.mark_running(now, ServerMode::Detached);
                 }
             }
-            // It runs, and what it received cannot be applied: only the primary's data help.
+            // The server runs but cannot apply what it received. Only a reclone helps.
             (Op::Start, OpOutcome::Failed { reason, diverged: true, .. })
-                if self.record.has_data && self.start_ended.is_none() && matches!(self.server, Server::Down { .. }) =>
+                if self.record.has_data && self.start_exit.is_none() && matches!(self.server, Server::Down { .. }) =>
             {
-                self.has_parted(reason);
-                // What the others hold and cannot apply may have been acknowledged, and is in no position that they tell.
-                self.reclone.parted = self.config.engine == EngineKind::Postgres;
+                self.mark_diverged(reason);
+                // On MySQL and MariaDB, the unapplied transactions may have been acknowledged, yet no reported position includes
+                // them.
+                self.reclone.diverged = self.config.engine == EngineKind::Postgres;
                 if matches!(self.goal, Goal::Freeze { .. }) {
-                    self.give_up_goal(TO_BE_COPIED);
+                    self.abandon_goal(NEEDS_RECLONE);
                     self.goal = Goal::None;
                 }
-                self.came_up(now, What::Detached);
+                self.mark_running(now, ServerMode::Detached);
             }
-            (Op::Start, OpOutcome::Waits) if self.start_ended.is_none() && self.leaving.is_none() => self.waits = true,
+            (Op::Start, OpOutcome::Waits) if self.start_exit.is_none() && self.leaving.is_none() => self.needs_wal = true,
             (Op::Start, outcome) => {
                 self.starts.failed(now);
-                let told = if let OpOutcome::Failed { reason, .. } = outcome { Some(reason) } else { None };
-                let why = self.start_ended.take().or(told).unwrap_or_default();
-                self.doom(&format!("it did not start: {why}"));
+                let error = if let OpOutcome::Failed { reason, .. } = outcome { Some(reason) } else { None };
+                let cause = self.start_exit.take().or(error).unwrap_or_default();
+                self.kill(&format!("it did not start: {cause}"));
             }
             (Op::EndRecovery, OpOutcome::Done) => {}
             (Op::EndRecovery, _) => self.starts.failed(now),
@@ -66,17 +65,17 @@ impl Member {
                 self.goal = Goal::None;
                 self.starts.failed(now);
             }
-            (Op::TakeIn { .. }, outcome) => self.took_in(now, outcome),
-            (Op::Freeze { .. }, outcome) => self.froze(outcome),
+            (Op::TakeIn { .. }, outcome) => self.on_swap_done(now, outcome),
+            (Op::Freeze { .. }, outcome) => self.on_freeze_done(outcome),
             (Op::Follow { primary, acknowledges, unsynced, .. }, outcome) => {
-                self.followed(now, (running.epoch, primary), (acknowledges, unsynced), outcome);
+                self.on_follow_done(now, (running.epoch, primary), (acknowledges, unsynced), outcome);
             }
-            (Op::Promote { .. }, OpOutcome::Done) => self.promoted(now),
-            (Op::Promote { .. }, OpOutcome::Failed { reason, .. }) => self.doom(&format!("promotion failed: {reason}")),
-            (Op::Demote, outcome) if self.is_ending_writes() => self.writes_ended(now, outcome),
-            (Op::Demote, outcome) => self.demoted(outcome),
-            (Op::SoftFence, _) if self.leaving.is_some() => self.doom("its agent is shutting down"),
-            (Op::SoftFence | Op::Promote { .. }, _) => self.doom("the lease expired"),
+            (Op::Promote { .. }, OpOutcome::Done) => self.on_promoted(now),
+            (Op::Promote { .. }, OpOutcome::Failed { reason, .. }) => self.kill(&format!("promotion failed: {reason}")),
+            (Op::Demote, outcome) if self.is_ending_writes() => self.on_writes_ended(now, outcome),
+            (Op::Demote, outcome) => self.on_demote_done(outcome),
+            (Op::SoftFence, _) if self.leaving.is_some() => self.kill("its agent is shutting down"),
+            (Op::SoftFence | Op::Promote { .. }, _) => self.kill("the lease expired"),
             (Op::PrepareStop, _) => {
                 // A preparation that failed only makes the stop longer.
                 if let Goal::Demote { prepared, .. } = &mut self.goal {
@@ -90,45 +89,45 @@ impl Member {
                 }
             }
             (Op::Admit, _) => self.admit_not_before = Some(now.plus(FOLLOW_RETRY)),
-            (Op::Stop, OpOutcome::Held { unfit: None, .. }) => self.is_synced(),
+            (Op::Stop, OpOutcome::Held { unfit: None, .. }) => self.mark_synced(),
             (Op::Stop | Op::PauseReceiver, _) => {}
-            (Op::Reclone { rewind, .. }, outcome) => self.recloned(now, running.since, rewind, outcome),
+            (Op::Reclone { rewind, .. }, outcome) => self.on_reclone_done(now, running.since, rewind, outcome),
         }
     }
 
-    fn froze(&mut self, outcome: OpOutcome) {
-        if !matches!(self.server, Server::Up(_)) || self.server == Server::Up(What::Doomed) {
+    fn on_freeze_done(&mut self, outcome: OpOutcome) {
+        if !matches!(self.server, Server::Up(_)) || self.server == Server::Up(ServerMode::Doomed) {
             return;
         }
         match (outcome, &self.goal) {
             (OpOutcome::Held { position, origin, unfit, .. }, Goal::Freeze { ballot, .. }) => {
-                let useless = || self.reclone.wanted.as_ref().map(|_| Unfit::For(TO_BE_COPIED.to_owned()));
-                let held = HeldFacts { position, origin, unfit: unfit.or_else(useless) };
-                self.server = Server::Up(What::Frozen(*ballot, Box::new(held)));
+                let needs_reclone = || self.reclone.reason.as_ref().map(|_| Ineligible::For(NEEDS_RECLONE.to_owned()));
+                let facts = FrozenFacts { position, origin, unfit: unfit.or_else(needs_reclone) };
+                self.server = Server::Up(ServerMode::Frozen(*ballot, Box::new(facts)));
             }
             (OpOutcome::Failed { reason, .. }, Goal::Freeze { .. }) => {
-                self.give_up_goal(&reason);
+                self.abandon_goal(&reason);
                 self.goal = Goal::None;
-                self.server = Server::Up(What::Found);
+                self.server = Server::Up(ServerMode::Found);
             }
-            _ => self.server = Server::Up(What::Detached),
+            _ => self.server = Server::Up(ServerMode::Detached),
         }
     }
 
     /// The histories were compared for `epoch`. That says nothing about a later epoch, even if it has the same primary.
-    fn followed(
+    fn on_follow_done(
         &mut self,
         now: Clocks,
         (epoch, primary): (Epoch, MemberId),
         (acknowledges, unsynced): (bool, bool),
         outcome: OpOutcome,
     ) {
-        if !matches!(self.server, Server::Up(_)) || self.server == Server::Up(What::Doomed) {
+        if !matches!(self.server, Server::Up(_)) || self.server == Server::Up(ServerMode::Doomed) {
             return;
         }
         match (outcome, &self.goal) {
-            (OpOutcome::Done, Goal::Follow { primary: wanted, .. }) if *wanted == primary => {
-                self.server = Server::Up(What::Following { epoch, primary, acknowledges, unsynced });
+            (OpOutcome::Done, Goal::Follow { primary: desired, .. }) if *desired == primary => {
+                self.server = Server::Up(ServerMode::Following { epoch, primary, acknowledges, unsynced });
                 self.status = None;
                 self.follow_failures = 0;
                 if !self.record.has_data || self.record.received < Some(epoch) {
@@ -138,62 +137,62 @@ impl Member {
                     });
                 }
             }
-            (OpOutcome::Failed { reason, diverged: true, .. }, _) if !self.record.has_data && self.holds_something() => {
-                // Nobody knows whose they are: never wiped without a person.
-                self.trouble = format!(
+            (OpOutcome::Failed { reason, diverged: true, .. }, _) if !self.record.has_data && self.has_transactions() => {
+                // Data of unknown origin are never wiped without an operator's request.
+                self.problem = format!(
                     "its data are unknown to this cluster and have a different history ({reason}): nothing was changed; empty \
                      the data directory, or run regentctl reinit --force"
                 );
                 self.follow_later(now);
             }
             (OpOutcome::Failed { reason, diverged: true, .. }, _) => {
-                self.has_parted(reason);
-                self.server = Server::Up(What::Detached);
+                self.mark_diverged(reason);
+                self.server = Server::Up(ServerMode::Detached);
             }
             (OpOutcome::Failed { unknown: true, .. }, _) => {
                 self.follow_later(now);
-                self.doom("the outcome of starting replication is unknown");
+                self.kill("the outcome of starting replication is unknown");
             }
             (OpOutcome::Failed { .. }, _) => self.follow_later(now),
-            _ => self.server = Server::Up(What::Found),
+            _ => self.server = Server::Up(ServerMode::Found),
         }
     }
 
-    /// A moment at first, since most obstacles pass; then more and more seldom.
+    /// Retries quickly at first, since most failures are transient, and then backs off.
     fn follow_later(&mut self, now: Clocks) {
         self.follow_failures += 1;
         let pause = FOLLOW_RETRY.saturating_mul(1 << self.follow_failures.saturating_sub(4).min(5)).min(BACK_OFF_MAX);
         self.follow_not_before = Some(now.plus(pause));
-        self.server = Server::Up(What::Found);
+        self.server = Server::Up(ServerMode::Found);
     }
 
-    /// A history with nothing in it is nobody's loss.
-    fn holds_something(&self) -> bool {
+    /// An empty history can be discarded without loss.
+    fn has_transactions(&self) -> bool {
         self.status.as_ref().is_none_or(|(_, facts)| facts.position.amount() > 0)
     }
 
-    fn demoted(&mut self, outcome: OpOutcome) {
+    fn on_demote_done(&mut self, outcome: OpOutcome) {
         let Goal::Demote { epoch, token, .. } = self.goal else {
-            self.doom("demoted without a request");
+            self.kill("demoted without a request");
             return;
         };
         self.goal = Goal::None;
         match outcome {
             OpOutcome::Final { position, stopped } => {
-                self.holder.clear();
+                self.lease.clear();
                 self.status = None;
                 if stopped || !matches!(self.server, Server::Up(_)) {
                     self.server = Server::Down { empty: false };
                 } else {
-                    // Fenced in place: disarmed only now, and final for the epoch.
-                    self.server = Server::Up(What::Detached);
+                    // The server is fenced for the rest of the epoch. Only now may the switch be disarmed.
+                    self.server = Server::Up(ServerMode::Detached);
                     self.out.push_back(Output::Disarm { epoch });
                 }
                 self.armed = None;
-                self.vacate(epoch, "switchover", position, Some(token));
+                self.step_down(epoch, "switchover", position, Some(token));
             }
-            OpOutcome::Failed { reason, refused: true, .. } if self.server == Server::Up(What::Demoting(epoch)) => {
-                self.server = Server::Up(What::Serving(epoch));
+            OpOutcome::Failed { reason, refused: true, .. } if self.server == Server::Up(ServerMode::Demoting(epoch)) => {
+                self.server = Server::Up(ServerMode::Serving(epoch));
                 self.goal = Goal::Serve { epoch, required_acks: self.state.sync.required_acks };
                 self.announce(epoch, true);
                 self.out.push_back(Output::Answer { token, answer: Answer::Refused { reason } });
@@ -202,41 +201,40 @@ impl Member {
                 let reason = "the demotion's outcome is unknown".to_owned();
                 self.out.push_back(Output::Answer { token, answer: Answer::Refused { reason: reason.clone() } });
                 if matches!(self.server, Server::Up(_)) {
-                    self.doom(&reason);
+                    self.kill(&reason);
                 } else {
-                    self.vacate(epoch, &reason, None, None);
+                    self.step_down(epoch, &reason, None, None);
                 }
             }
         }
     }
 
-    /// Its history is not the primary's: it must be copied anew. What it discards by that is told, because nobody else knows
-    /// what a former primary wrote last.
-    pub(super) fn has_parted(&mut self, reason: String) {
-        let held = self.facts().map(|facts| &facts.position);
-        let began_at = self.state.primary.as_ref().and_then(|primary| primary.began_at.as_ref());
-        self.reclone.discards = began_at.zip(held).and_then(|(began_at, held)| began_at.missing_from(held));
-        self.reclone.parted = true;
-        if self.reclone.wanted.replace(reason).is_none() {
-            // Nothing is mended before the primary has heard of it.
+    /// Requests a reclone and reports how much it discards, because only a former primary knows its last writes.
+    pub(super) fn mark_diverged(&mut self, reason: String) {
+        let position = self.facts().map(|facts| &facts.position);
+        let start = self.state.primary.as_ref().and_then(|primary| primary.began_at.as_ref());
+        self.reclone.discards = start.zip(position).and_then(|(start, position)| start.missing_from(position));
+        self.reclone.diverged = true;
+        if self.reclone.reason.replace(reason).is_none() {
+            // Report immediately, because the reclone cannot start before the primary knows.
             self.last_renew = None;
         }
     }
 
-    fn recloned(&mut self, now: Clocks, began: Clocks, rewind: bool, outcome: OpOutcome) {
-        if !rewind && (matches!(outcome, OpOutcome::Done) || now.at_least_since(began) > COSTLY_CLONE) {
-            self.reclone.limiter.note(self.reclone.epoch, now);
+    fn on_reclone_done(&mut self, now: Clocks, started: Clocks, rewind: bool, outcome: OpOutcome) {
+        if !rewind && (matches!(outcome, OpOutcome::Done) || now.at_least_since(started) > COSTLY_CLONE) {
+            self.reclone.limiter.record(self.reclone.epoch, now);
         }
         let refused = matches!(outcome, OpOutcome::Failed { refused: true, .. });
         match outcome {
             OpOutcome::Done => {
-                let (in_vain, epoch) = (self.reclone.in_vain + u32::from(!rewind), self.reclone.epoch);
-                let (life, lives) = (self.reclone.life, self.state.lives);
-                // Copied again and again at full load, the primary would write and throw away its log the faster.
-                let not_before = (in_vain > 1).then(|| now.plus(between_copies(in_vain)));
+                let (futile_clones, epoch) = (self.reclone.futile_clones + u32::from(!rewind), self.reclone.epoch);
+                let (incarnation, incarnations) = (self.reclone.incarnation, self.state.lives);
+                // Repeated clones under full load would make the primary write and purge its WAL or binlog even faster.
+                let not_before = (futile_clones > 1).then(|| now.plus(reclone_pause(futile_clones)));
                 self.reclone = super::Reclone {
-                    renewed: true,
-                    in_vain,
+                    skip_rewind: true,
+                    futile_clones,
                     not_before,
                     limiter: self.reclone.limiter,
                     ..super::Reclone::default()
@@ -245,31 +243,31 @@ impl Member {
                 self.persist(|record| {
                     record.has_data = true;
                     record.received = record.received.max(Some(epoch));
-                    record.life = life;
-                    record.lives = record.lives.max(lives);
+                    record.life = incarnation;
+                    record.lives = record.lives.max(incarnations);
                 });
             }
             outcome => {
                 if rewind && matches!(outcome, OpOutcome::Failed { diverged: true, .. }) {
-                    // It would change nothing: the primary no longer has what is missing.
-                    self.reclone.renewed = true;
+                    // A rewind cannot help, because the primary no longer has the missing WAL.
+                    self.reclone.skip_rewind = true;
                 } else if rewind && !matches!(outcome, OpOutcome::Failed { refused: true, .. }) {
-                    // What is half rewound is worth nothing.
-                    self.reclone.renewed = true;
+                    // Partly rewound data are unusable.
+                    self.reclone.skip_rewind = true;
                     self.empty_dir = true;
                 }
                 if let OpOutcome::Failed { reason, .. } = outcome {
-                    self.reclone.failed = reason;
+                    self.reclone.last_error = reason;
                 }
-                // It has left the sync set for this copy: the start before the next attempt must not bring it back with its wrong rows.
-                self.reclone.may_wait &= !self.reclone.for_rows;
+                // The member left the sync set for this clone. A start before the retry must not bring it back with incorrect rows.
+                self.reclone.deferrable &= !self.reclone.for_mismatch;
                 self.reclone.failures += 1;
                 self.reclone.not_before = Some(now.plus(back_off(self.reclone.failures)));
             }
         }
-        // Refused before it was stopped: it runs on. A start would be refused for that, and it would be killed.
-        if refused && matches!(&self.server, Server::Up(what) if *what != What::Doomed) {
-            self.server = Server::Up(What::Found);
+        // The server was not stopped before the refusal. Starting it again would fail and get it killed.
+        if refused && matches!(&self.server, Server::Up(mode) if *mode != ServerMode::Doomed) {
+            self.server = Server::Up(ServerMode::Found);
             return;
         }
         self.started_at = None;
@@ -277,6 +275,6 @@ impl Member {
     }
 }
 
-fn between_copies(in_vain: u32) -> Duration {
-    BETWEEN_COPIES.0.saturating_mul(1 << in_vain.saturating_sub(2).min(6)).min(BETWEEN_COPIES.1)
+fn reclone_pause(futile_clones: u32) -> Duration {
+    RECLONE_PAUSE.0.saturating_mul(1 << futile_clones.saturating_sub(2).min(6)).min(RECLONE_PAUSE.1)
 }

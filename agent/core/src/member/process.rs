@@ -2,20 +2,18 @@
 
 use std::time::Duration;
 
-use super::{Goal, Member, Op, Output, Server, What};
+use super::{Goal, Member, Op, Output, Server, ServerMode};
 use crate::ids::{Epoch, Nonce};
 use crate::message::{Notice, NoticeKind};
 use crate::time::{Clocks, Deadline};
 
-/// A server that ran for less than this did not stay up.
+/// A shorter run counts as a failed start.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
-/// So long a former primary waits for its successor to serve. The leader extends it while a replica applies its backlog.
-const SUCCESSOR: Duration = Duration::from_secs(3);
-
-// === impl Member ===
+/// How long a former primary waits for its successor. The leader extends this while a replica applies its backlog.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Member {
-    pub(super) fn supervisor_up(
+    pub(super) fn on_supervisor_up(
         &mut self,
         now: Clocks,
         nonce: Nonce,
@@ -23,52 +21,52 @@ impl Member {
         armed: Option<(Epoch, Deadline)>,
         empty: bool,
     ) {
-        let known = self.supervisor.replace(nonce);
+        let previous = self.supervisor.replace(nonce);
         self.empty_dir = empty;
         // Renewals without a supervisor asked for no lease, and a primary's old one is running out.
         self.last_renew = self.last_renew.filter(|_| armed.is_none());
         let unfinished = self.record.appointed.filter(|(epoch, _)| *epoch > self.record.vacated);
         if !running {
-            // Its agent has died with it, or before it: what it wrote last is as open as if we had seen its end.
-            let wrote = unfinished.is_some_and(|(epoch, _)| self.record.promoted == Some(epoch));
+            // The agent did not see the primary's exit, but its last writes are just as uncertain as if it had.
+            let was_primary = unfinished.is_some_and(|(epoch, _)| self.record.promoted == Some(epoch));
             self.armed = self.armed.or(armed);
-            self.exited(now, "the server was found stopped");
+            self.on_exit(now, "the server was found stopped");
             self.server = Server::Down { empty };
-            let successor_by = wrote.then(|| now.plus(SUCCESSOR));
-            self.starts = super::StartLimiter { successor_by, ..super::StartLimiter::default() };
+            let successor_deadline = was_primary.then(|| now.plus(SUCCESSOR_TIMEOUT));
+            self.starts = super::StartLimiter { successor_deadline, ..super::StartLimiter::default() };
             return;
         }
         match (&self.server, unfinished) {
-            (Server::Up(What::Doomed), _) => self.doom("a kill was pending"),
+            (Server::Up(ServerMode::Doomed), _) => self.kill("a kill was pending"),
             // Only the connection was lost, while the server starts.
-            (Server::Down { .. }, _) if known.is_none_or(|old| old == nonce) && self.is_opening() => {}
-            (Server::Up(what), _) if known.is_none_or(|old| old == nonce) => {
-                // Only the connection was lost. If others have begun to replace it, their freeze or the missing lease ends it.
+            (Server::Down { .. }, _) if previous.is_none_or(|old| old == nonce) && self.is_starting() => {}
+            (Server::Up(mode), _) if previous.is_none_or(|old| old == nonce) => {
+                // Only the connection was lost. If a failover has begun, the freeze or the lease expiry fences this server.
                 if std::mem::take(&mut self.dying)
-                    && let What::Serving(epoch) = *what
+                    && let ServerMode::Serving(epoch) = *mode
                 {
                     self.announce(epoch, true);
                 }
             }
-            (_, Some((epoch, under)))
-                if under == nonce
-                    && armed.is_some_and(|(of, _)| of == epoch)
+            (_, Some((epoch, supervisor)))
+                if supervisor == nonce
+                    && armed.is_some_and(|(armed_for, _)| armed_for == epoch)
                     && self.record.promoted == Some(epoch)
                     && self.state.epoch <= epoch =>
             {
                 self.adopt(now, epoch, armed);
             }
             (_, Some((epoch, _))) => {
-                self.server = Server::Up(What::Doomed);
-                self.doom(&format!("{epoch} ended with its supervisor"));
+                self.server = Server::Up(ServerMode::Doomed);
+                self.kill(&format!("{epoch} ended with its supervisor"));
             }
             _ if empty && self.op.is_none() => {
-                // An agent died in a first start or a rewind: what runs there is worth nothing.
-                self.server = Server::Up(What::Doomed);
-                self.doom("its data directory is incomplete");
+                // An agent died during initialisation or a rewind, so the running server's data are unusable.
+                self.server = Server::Up(ServerMode::Doomed);
+                self.kill("its data directory is incomplete");
             }
             _ => {
-                self.came_up(now, What::Found);
+                self.mark_running(now, ServerMode::Found);
             }
         }
     }
@@ -76,66 +74,66 @@ impl Member {
     /// A former primary that still waits for its successor waits longer.
     pub(super) fn await_successor(&mut self, now: Clocks) {
         if self.expects_successor(now) {
-            self.starts.successor_by = Some(now.plus(SUCCESSOR));
+            self.starts.successor_deadline = Some(now.plus(SUCCESSOR_TIMEOUT));
         }
     }
 
-    pub(super) fn came_up(&mut self, now: Clocks, what: What) {
-        self.server = Server::Up(what);
+    pub(super) fn mark_running(&mut self, now: Clocks, mode: ServerMode) {
+        self.server = Server::Up(mode);
         self.started_at = Some(now);
         self.health.reset();
     }
 
-    /// A healthy server outlives its agent: the next one takes over the lease as the supervisor has it.
+    /// Adopts a healthy primary that outlived its agent, with the lease deadline that the supervisor has.
     fn adopt(&mut self, now: Clocks, epoch: Epoch, armed: Option<(Epoch, Deadline)>) {
         let Some((_, deadline)) = armed else { return };
-        self.server = Server::Up(What::Serving(epoch));
+        self.server = Server::Up(ServerMode::Serving(epoch));
         self.goal = Goal::Serve { epoch, required_acks: self.state.sync.required_acks };
-        self.holder.adopt(epoch, deadline);
+        self.lease.adopt(epoch, deadline);
         self.armed = armed;
         self.serving_since = Some(now);
         self.started_at = Some(now);
         self.health.reset();
         self.fencing.adopted(now);
-        self.sync.adopted();
+        self.sync.on_adopted();
         self.announce(epoch, true);
     }
 
-    /// Its server dies with it, and nobody else tells of that: a hint, as when the server itself is seen dying.
-    pub(super) fn supervisor_down(&mut self) {
+    /// The server dies with its supervisor, and nothing else reports that. It is treated as a hint of an exit.
+    pub(super) fn on_supervisor_down(&mut self) {
         self.supervisor = None;
-        self.dying(NoticeKind::Lost { reason: format!("the supervisor of {} is gone", self.config.id) });
+        self.report_dying(NoticeKind::Lost { reason: format!("the supervisor of {} is gone", self.config.id) });
     }
 
-    /// The server's time is over: kill it, whatever it does. Its end vacates the epoch.
-    pub(super) fn doom(&mut self, reason: &str) {
-        if self.server != Server::Up(What::Doomed) {
-            self.trouble = format!("killed: {reason}");
-            reason.clone_into(&mut self.doomed_for);
+    /// Kills the server unconditionally. The member steps down when the exit is reported.
+    pub(super) fn kill(&mut self, reason: &str) {
+        if self.server != Server::Up(ServerMode::Doomed) {
+            self.problem = format!("killed: {reason}");
+            reason.clone_into(&mut self.kill_reason);
         }
-        self.server = Server::Up(What::Doomed);
+        self.server = Server::Up(ServerMode::Doomed);
         self.out.push_back(Output::Kill { reason: reason.to_owned() });
     }
 
-    /// A live server will end in a moment: others may begin to replace it. Nothing is vacated, and nothing rests on this but that
-    /// beginning: the answers to the freeze fence the epoch, or its end does.
-    pub(super) fn dying(&mut self, what: NoticeKind) {
-        let Server::Up(What::Serving(epoch) | What::Promoting(epoch)) = self.server else { return };
+    /// Reports that the primary is about to exit, so that a failover can begin. This does not end the epoch: only the freeze
+    /// answers or the actual exit do.
+    pub(super) fn report_dying(&mut self, what: NoticeKind) {
+        let Server::Up(ServerMode::Serving(epoch) | ServerMode::Promoting(epoch)) = self.server else { return };
         if !std::mem::replace(&mut self.dying, true) {
-            // First whoever replaces it, then the routers.
+            // Notify the coordinator before the routers.
             self.out.push_back(Output::Notice(Notice { from: self.config.id, epoch, what }));
             self.announce(epoch, false);
         }
     }
 
-    pub(super) fn exited(&mut self, now: Clocks, reason: &str) {
-        // One that was doomed is live no more, and has served all the same.
-        let was_live = std::mem::take(&mut self.dying) || self.live_epoch().is_some() || self.serving_since.is_some();
+    pub(super) fn on_exit(&mut self, now: Clocks, reason: &str) {
+        // A server that is being killed has no writable epoch, but may have been primary.
+        let was_primary = std::mem::take(&mut self.dying) || self.writable_epoch().is_some() || self.serving_since.is_some();
         let demoting = self.is_demoting();
-        let killed_for = std::mem::take(&mut self.doomed_for);
-        let reason = &if killed_for.is_empty() { reason.to_owned() } else { format!("{killed_for} ({reason})") };
+        let kill_reason = std::mem::take(&mut self.kill_reason);
+        let reason = &if kill_reason.is_empty() { reason.to_owned() } else { format!("{kill_reason} ({reason})") };
         if self.op.as_ref().is_some_and(|running| running.op == Op::Start) {
-            self.start_ended = Some(reason.to_owned());
+            self.start_exit = Some(reason.to_owned());
         }
         self.server = Server::Down { empty: self.empty_dir };
         (self.status, self.applied_at) = (None, None);
@@ -147,23 +145,23 @@ impl Member {
         self.sync.reset();
         if self.started_at.take().is_some_and(|at| now.at_least_since(at) > STABLE_AFTER) {
             self.starts = super::StartLimiter::default();
-        } else if !was_live && self.op.is_none() {
+        } else if !was_primary && self.op.is_none() {
             self.starts.failed(now);
         }
-        if was_live && self.is_dispensable() {
-            self.starts.yields(now);
-            self.starts.successor_by = Some(now.plus(SUCCESSOR));
+        if was_primary && self.is_dispensable() {
+            self.starts.postpone(now);
+            self.starts.successor_deadline = Some(now.plus(SUCCESSOR_TIMEOUT));
         }
         if demoting && self.op.as_ref().is_some_and(|running| running.op == Op::Demote) {
             return; // The operation itself reports the final position.
         }
-        self.holder.clear();
+        self.lease.clear();
         if let Some((epoch, _)) = self.record.appointed
             && epoch > self.record.vacated
         {
             let what = NoticeKind::Exited { reason: reason.to_owned() };
             self.out.push_back(Output::Notice(Notice { from: self.config.id, epoch, what }));
-            self.vacate(epoch, reason, None, None);
+            self.step_down(epoch, reason, None, None);
         }
     }
 }

@@ -3,98 +3,96 @@
 use super::backoff::CloneLimiter;
 use super::{Goal, Member, Op};
 use crate::Reason;
-use crate::compat::DIFFERS;
+use crate::compat::DATA_MISMATCH;
 use crate::ids::{EngineKind, Epoch, MemberId};
 use crate::time::Clocks;
 
-/// Where a reclone stands.
+/// The state of a pending or running reclone.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Reclone {
-    /// The epoch of the running copy's donor.
+    /// The donor's epoch in the running clone.
     pub(crate) epoch: Epoch,
-    /// Whose data that one has.
-    pub(crate) life: u64,
-    pub(crate) wanted: Option<String>,
-    /// A table that differs from that epoch's primary's, while an operation runs that is not to be disturbed.
-    pub(crate) differs: Option<(Epoch, String)>,
-    /// Only some rows are wrong: while its acknowledgements count, it answers a freeze as any other.
-    pub(crate) may_wait: bool,
-    /// It is wanted for rows that differ: no start mends those.
-    pub(crate) for_rows: bool,
+    /// The donor's data incarnation.
+    pub(crate) incarnation: u64,
+    /// Set while a reclone is needed.
+    pub(crate) reason: Option<String>,
+    /// A table that differs from that epoch's primary. It is handled when the running operation ends.
+    pub(crate) mismatch: Option<(Epoch, String)>,
+    /// Only some rows are incorrect, so the member answers a freeze normally while its acknowledgements count.
+    pub(crate) deferrable: bool,
+    /// The cause is a row mismatch, which no restart repairs.
+    pub(crate) for_mismatch: bool,
     /// See `Report::discards`.
     pub(crate) discards: Option<u64>,
-    /// Whether the history has parted from the primary's, rather than the data being of no use.
-    pub(crate) parted: bool,
-    /// It was copied, or a rewind was tried, and it has not streamed since: no rewind helps.
-    pub(crate) renewed: bool,
-    /// Whole copies after which it has not streamed.
-    pub(crate) in_vain: u32,
+    /// The history has diverged from the primary's, as opposed to the data being unusable.
+    pub(crate) diverged: bool,
+    /// The server has not streamed since the last clone or rewind attempt, so a rewind would not help.
+    pub(crate) skip_rewind: bool,
+    /// Full clones since the server last streamed.
+    pub(crate) futile_clones: u32,
     pub(crate) failures: u32,
-    /// Why the last copy failed.
-    pub(crate) failed: String,
+    pub(crate) last_error: String,
     pub(crate) not_before: Option<Clocks>,
     pub(crate) limiter: CloneLimiter,
 }
 
-// === impl Member ===
-
 impl Member {
-    /// `may_wait`: what it acknowledged goes first.
-    pub(super) fn wants_copy(&mut self, why: &str, may_wait: bool) {
-        if self.live_epoch().is_none() {
-            self.reclone.may_wait = may_wait && (self.reclone.wanted.is_none() || self.reclone.may_wait);
-            self.reclone.wanted.get_or_insert_with(|| why.to_owned());
-            // A start that does not end is ended for a copy, and for nothing less.
-            self.reclone.parted &= self.op.as_ref().is_none_or(|running| running.op != Op::Start);
+    /// If `deferrable`, preserving the member's acknowledged writes takes precedence.
+    pub(super) fn request_reclone(&mut self, reason: &str, deferrable: bool) {
+        if self.writable_epoch().is_none() {
+            self.reclone.deferrable = deferrable && (self.reclone.reason.is_none() || self.reclone.deferrable);
+            self.reclone.reason.get_or_insert_with(|| reason.to_owned());
+            // A hanging start is aborted only for a full clone, not for a rewind.
+            self.reclone.diverged &= self.op.as_ref().is_none_or(|running| running.op != Op::Start);
         }
     }
 
-    /// Whether what may wait is still so is found again.
-    pub(super) fn forget_what_may_wait(&mut self) {
-        if self.reclone.may_wait && !self.reclone.parted {
-            (self.reclone.wanted, self.reclone.may_wait, self.reclone.for_rows) = (None, false, false);
+    /// If the cause persists, it is detected again.
+    pub(super) fn cancel_deferrable_reclone(&mut self) {
+        if self.reclone.deferrable && !self.reclone.diverged {
+            (self.reclone.reason, self.reclone.deferrable, self.reclone.for_mismatch) = (None, false, false);
         }
     }
 
-    /// Some rows are not the primary's.
-    pub(super) fn note_difference(&mut self, table: String) {
-        // Who follows nobody by now finds it again.
+    /// Records that rows of `table` differ from the primary's.
+    pub(super) fn record_mismatch(&mut self, table: String) {
+        // A member that is no longer replicating will detect it again later.
         if let Goal::Follow { epoch, .. } = self.goal {
-            self.reclone.differs = Some((epoch, table));
+            self.reclone.mismatch = Some((epoch, table));
         }
     }
 
-    /// Asks for a copy where rows differ, as soon as no operation runs.
-    pub(super) fn heed_difference(&mut self) {
+    /// Requests a reclone for a recorded mismatch, as soon as no operation runs.
+    pub(super) fn handle_mismatch(&mut self) {
         if self.op.is_some() {
             return;
         }
-        let Some((of, table)) = self.reclone.differs.take() else { return };
-        if matches!(self.goal, Goal::Follow { epoch, .. } if epoch == of) {
-            self.wants_copy(&Reason::DataMismatch.tag(format!("{table} {DIFFERS}")), true);
-            self.reclone.for_rows = true;
+        let Some((found_in, table)) = self.reclone.mismatch.take() else { return };
+        if matches!(self.goal, Goal::Follow { epoch, .. } if epoch == found_in) {
+            self.request_reclone(&Reason::DataMismatch.tag(format!("{table} {DATA_MISMATCH}")), true);
+            self.reclone.for_mismatch = true;
         }
     }
 
-    /// A copy discards what was received: never under a promise, never while our acknowledgements count.
+    /// A reclone discards received writes, so it never runs during a freeze or while the member's acknowledgements count.
     pub(super) fn may_reclone(&self, now: Clocks) -> bool {
         let Goal::Follow { epoch, .. } = self.goal else { return false };
         let serving = matches!(self.state.phase_of(epoch), Some(crate::state::Phase::Serving));
         let waits = self.reclone.not_before.is_some_and(|at| now.raw < at.raw) || !self.reclone.limiter.allows(epoch, now);
-        let counts = self.in_sync_set(epoch) && self.record.has_data;
+        let acks_count = self.in_sync_set(epoch) && self.record.has_data;
         let known = self.is_durable(self.goal_seq) && self.knows_sync_set();
-        serving && !waits && !counts && self.record.frozen.is_none() && known
+        serving && !waits && !acks_count && self.record.frozen.is_none() && known
     }
 
     /// Why a clone that is needed does not start.
     pub(super) fn clone_refusal(&self) -> Option<String> {
-        let is_needed = self.op.is_none() && (self.reclone.wanted.is_some() || self.empty_dir);
+        let is_needed = self.op.is_none() && (self.reclone.reason.is_some() || self.empty_dir);
         self.reclone.limiter.refusal(self.record.newest).filter(|_| is_needed)
     }
 
     pub(super) fn reclone_from(&self, primary: MemberId) -> Op {
-        let useful = self.reclone.parted && !self.reclone.renewed && !self.empty_dir;
-        let rewind = self.config.engine == EngineKind::Postgres && useful;
+        let can_rewind = self.reclone.diverged && !self.reclone.skip_rewind && !self.empty_dir;
+        let rewind = self.config.engine == EngineKind::Postgres && can_rewind;
         Op::Reclone { donor: self.donor.filter(|_| !rewind).unwrap_or(primary), rewind }
     }
 }

@@ -6,80 +6,76 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Ballot, Epoch, Nonce};
 
-/// One directory of data in place of another.
+/// A swap of the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Exchange {
-    /// Whose data come in.
+pub struct DataSwap {
+    /// The data incarnation that is swapped in.
     pub life: u64,
-    /// They were restored, and never counted before.
+    /// The data are newly restored and have never been in use.
     pub new: bool,
 }
 
-/// The durable record of one member. Every field only moves forward, but for those that say which data it has.
+/// The durable record of one member. Every field is monotonic, except those that identify its data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Record {
-    /// The newest ballot that was obeyed; an older order is refused.
+    /// The newest accepted ballot. An older order is refused.
     pub ballot: Ballot,
-    /// A freeze that was promised and not lifted: until an order with an equal or newer ballot the member neither receives
-    /// from nor becomes writable in any epoch up to this one, nor discards data.
+    /// The freeze in force, until an order with an equal or newer ballot lifts it. The member neither replicates nor becomes
+    /// writable in any epoch up to this one, and discards no data.
     pub frozen: Option<(Ballot, Epoch)>,
-    /// The newest epoch that it followed or was appointed in.
+    /// The newest epoch in which it was a replica or was promoted.
     pub newest: Epoch,
-    /// The newest epoch whose history its data are known to be on: copied, followed or appointed in. `None`: an older agent wrote this.
+    /// The newest epoch whose history its data are known to be on, by clone, replication or promotion. `None` from an older agent.
     pub received: Option<Epoch>,
-    /// The newest epoch in which it was told to promote, and under which supervisor: written before the first command that
-    /// could make the server writable.
+    /// The epoch and supervisor of its newest order to promote. Written before any command that could make the server writable.
     pub appointed: Option<(Epoch, Nonce)>,
-    /// The promotion of this epoch was completed: only then may another agent take the server over.
+    /// The epoch of its last completed promotion. A restarted agent may adopt only such a primary.
     pub promoted: Option<Epoch>,
-    /// Nobody but its server has written its data since that promotion: taken back before it receives or is copied.
+    /// Only its own server has written the data since that promotion. Cleared before it replicates or is recloned.
     pub wrote_last: bool,
     /// Its server never becomes writable again in this epoch or an older one.
     pub vacated: Epoch,
-    /// Why, for people.
+    /// Why it stepped down.
     pub vacated_reason: String,
     /// It was primary, and its drain period has not ended yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub must_drain: bool,
-    /// The newest sync version that it may have gone by: after a restart the agent may for a moment see an older sync set than
-    /// the one it acknowledged under, and must not go by that.
+    /// The newest sync set version that it may have acted on. A restarted agent may briefly see an older set, and must not use it.
     pub sync_version: u64,
-    /// The data directory was initialised, copied, followed or appointed in this cluster; an empty directory later is a loss,
-    /// not a beginning. Data that this cluster has never seen are not wiped without a person.
+    /// The data directory was initialised, cloned, replicated or promoted in this cluster, so an empty one means data loss. Data
+    /// unknown to this cluster are wiped only at an operator's request.
     pub has_data: bool,
-    /// Whose data its directory holds: see [`crate::ClusterState::life`].
+    /// The data incarnation in its directory: see [`crate::ClusterState::life`].
     #[serde(skip_serializing_if = "is_first")]
     pub life: u64,
-    /// The same of those that restores in place have kept beside it.
+    /// The data incarnations that in-place restores have retained.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub kept: BTreeSet<u64>,
-    /// [`crate::ClusterState::lives`] when `life` was written: a state that knows of fewer is older, and says nothing of it.
+    /// The restore counter ([`crate::ClusterState::lives`]) when `life` was written. A state with a lower one is stale.
     #[serde(skip_serializing_if = "is_first")]
     pub lives: u64,
-    /// An exchange of the data that has begun, or is about to. Until it is over nobody can say which ones are in their place.
+    /// A data swap that has begun or is about to. Until it ends, the directory's incarnation is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub exchange: Option<Exchange>,
-    /// The boot of the machine in whose memory alone there may be some of what the server received; `None`: it is all on disk.
+    pub exchange: Option<DataSwap>,
+    /// The boot ID under which received transactions may exist only in memory. `None` if all are on disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unsynced: Option<u64>,
-    /// Such a memory is gone, and nothing has made it good yet: see [`crate::message::Memory::Lost`].
+    /// A reboot may have lost such transactions, and they are not recovered yet: see [`crate::message::AckedWrites::Lost`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost: Option<u64>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)]
-fn is_first(life: &u64) -> bool {
-    *life == 0
+fn is_first(incarnation: &u64) -> bool {
+    *incarnation == 0
 }
 
-// === impl Record ===
-
 impl Record {
-    /// Whether `next` takes nothing back.
+    /// Whether `next` moves no monotonic field backwards.
     #[must_use]
     pub fn may_become(&self, next: &Self) -> bool {
-        let thawed_by_newer = match (self.frozen, next.frozen) {
+        let freeze_is_valid = match (self.frozen, next.frozen) {
             (Some((ballot, _)), None) => next.ballot >= ballot,
             (Some((old, _)), Some((new, _))) => new >= old,
             _ => true,
@@ -89,10 +85,10 @@ impl Record {
             && next.received >= self.received
             && next.vacated >= self.vacated
             && next.sync_version >= self.sync_version;
-        forward && thawed_by_newer
+        forward && freeze_is_valid
     }
 
-    /// Whether the freeze forbids to receive from, or to write in, `epoch`.
+    /// Whether the freeze forbids replicating or writing in `epoch`.
     #[must_use]
     pub fn forbids(&self, epoch: Epoch) -> bool {
         self.frozen.is_some_and(|(_, frozen)| epoch <= frozen)

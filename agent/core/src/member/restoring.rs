@@ -6,65 +6,61 @@
 //!   another member has restored                   ──► reclone
 //! ```
 
-use super::{Exchange, Goal, Member, Op, OpOutcome, Server, What};
+use super::{DataSwap, Goal, Member, Op, OpOutcome, Server, ServerMode};
 use crate::Epoch;
 use crate::time::Clocks;
 
-/// A restored server that did not start so often never will.
-const STARTS: u32 = 3;
+/// A restore fails after this many failed starts of the restored server.
+const MAX_START_FAILURES: u32 = 3;
 
-/// Whether data must be exchanged before anything else is done with the server.
+/// Whether the data directory must be swapped before any other operation.
 pub(super) enum SwapStep {
-    /// They are those that they are taken for.
-    Nothing,
-    /// Nobody can say yet.
-    Waits,
-    /// Do this.
-    Now(Op),
+    NotNeeded,
+    /// A swap is due but cannot start yet.
+    Wait,
+    Run(Op),
 }
 
-// === impl Member ===
-
 impl Member {
-    /// The exchange that has begun, whatever was agreed on since; else the one that is to begin.
-    pub(super) fn exchange_due(&mut self, now: Clocks) -> SwapStep {
-        let rests = match &self.server {
+    /// Finishes a swap that has begun, whatever Raft has committed since. Otherwise starts one that is due.
+    pub(super) fn swap_step(&mut self, now: Clocks) -> SwapStep {
+        let is_idle = match &self.server {
             Server::Down { .. } => true,
-            Server::Up(what) => matches!(what, What::Found | What::Detached | What::Frozen(..)),
+            Server::Up(mode) => matches!(mode, ServerMode::Found | ServerMode::Detached | ServerMode::Frozen(..)),
             Server::Unknown => false,
         };
-        if !rests {
-            return SwapStep::Nothing;
+        if !is_idle {
+            return SwapStep::NotNeeded;
         }
-        let exchange = match self.record.exchange {
+        let swap = match self.record.exchange {
             Some(begun) => begun,
             None => {
                 self.decline_for_swap();
-                let Some(wanted) = self.wanted_exchange() else { return SwapStep::Nothing };
-                // On disk before the first file moves: else nobody knew afterwards which data these are.
-                self.exchange_seq = self.persist(|record| record.exchange = Some(wanted));
-                wanted
+                let Some(due) = self.due_swap() else { return SwapStep::NotNeeded };
+                // Persist before the first file moves, or a crash would leave the incarnation unknown.
+                self.swap_seq = self.persist(|record| record.exchange = Some(due));
+                due
             }
         };
         let waits = self.starts.not_before.is_some_and(|at| now.raw < at.raw) || self.leaving.is_some();
-        if waits || !self.is_durable(self.exchange_seq) {
-            return SwapStep::Waits;
+        if waits || !self.is_durable(self.swap_seq) {
+            return SwapStep::Wait;
         }
-        SwapStep::Now(Op::TakeIn { now: self.record.life, life: exchange.life, new: exchange.new })
+        SwapStep::Run(Op::TakeIn { now: self.record.life, life: swap.life, new: swap.new })
     }
 
-    /// Whether its data directory is the one that counts in `epoch`. The coordinator may have chosen it by a report from before a swap.
+    /// Whether the member has the data incarnation of `epoch`. The coordinator may have chosen it by a report from before a swap.
     pub(super) fn has_data_of(&self, epoch: Epoch) -> bool {
         self.record.life == self.state.life && (self.state.epoch >= epoch || self.state.lives >= self.record.lives)
     }
 
-    /// A swap waits until the epoch is vacated. No demotion does that for a promotion that has not begun.
+    /// A swap waits until the primary has stepped down. No demotion does that for a promotion that has not begun.
     fn decline_for_swap(&mut self) {
         let (me, epoch) = (self.config.id, self.state.epoch);
-        if !self.state.names(me, epoch) || self.record.vacated >= epoch {
+        if !self.state.is_primary_in(me, epoch) || self.record.vacated >= epoch {
             return;
         }
-        let is_ordered = self.record.appointed.is_some_and(|(appointed, _)| appointed >= epoch);
+        let is_ordered = self.record.appointed.is_some_and(|(recorded, _)| recorded >= epoch);
         let restores = self.state.restoring.as_ref().is_some_and(|restoring| restoring.member == me);
         let has_other_data = matches!(self.goal, Goal::Serve { epoch: goal, .. } if goal == epoch) && !self.has_data_of(epoch);
         if has_other_data || (restores && !is_ordered) {
@@ -72,88 +68,90 @@ impl Member {
         }
     }
 
-    fn wanted_exchange(&self) -> Option<Exchange> {
+    fn due_swap(&self) -> Option<DataSwap> {
         let (me, state, record) = (self.config.id, &self.state, &self.record);
-        // What it writes in this epoch goes with its data; and what it holds it may have promised to somebody.
-        let over = self.vacated_durable >= state.epoch || !state.names(me, state.epoch);
-        // Whoever was appointed meanwhile was so with the data that it told of.
-        let appointed = matches!(self.goal, Goal::Serve { .. });
-        if !over || appointed || record.forbids(state.epoch) || self.leaving.is_some() {
+        // A swap would lose the writes of a running epoch, and a failover may rely on a frozen member's position.
+        let stepped_down = self.vacated_durable >= state.epoch || !state.is_primary_in(me, state.epoch);
+        // A promotion in the meantime was based on the data that the member reported.
+        let is_promoted = matches!(self.goal, Goal::Serve { .. });
+        if !stepped_down || is_promoted || record.forbids(state.epoch) || self.leaving.is_some() {
             return None;
         }
         match &state.restoring {
             Some(restoring) => {
-                let mine = restoring.member == me && record.life != restoring.life && self.not_restored != Some(restoring.number);
-                mine.then_some(Exchange { life: restoring.life, new: !restoring.back })
+                let is_due =
+                    restoring.member == me && record.life != restoring.life && self.failed_restore != Some(restoring.number);
+                is_due.then_some(DataSwap { life: restoring.life, new: !restoring.back })
             }
-            None => self.is_called_off().then_some(Exchange { life: state.life, new: false }),
+            None => self.is_restore_cancelled().then_some(DataSwap { life: state.life, new: false }),
         }
     }
 
-    /// Whether it has restored data, and those that it keeps count.
-    pub(super) fn is_called_off(&self) -> bool {
+    /// Whether the member has swapped in restored data, but the cluster uses the incarnation that it retains.
+    pub(super) fn is_restore_cancelled(&self) -> bool {
         let (state, record) = (&self.state, &self.record);
-        let known = state.restoring.is_none() && state.lives >= record.lives;
-        known && record.life != state.life && record.kept.contains(&state.life)
+        let is_current = state.restoring.is_none() && state.lives >= record.lives;
+        is_current && record.life != state.life && record.kept.contains(&state.life)
     }
 
-    pub(super) fn took_in(&mut self, now: Clocks, outcome: OpOutcome) {
+    pub(super) fn on_swap_done(&mut self, now: Clocks, outcome: OpOutcome) {
         self.started_at = None;
         let number = self.state.restoring.as_ref().map(|restoring| (restoring.life, restoring.number));
-        let lives = self.state.lives;
+        let incarnations = self.state.lives;
         match (outcome, self.record.exchange) {
-            (OpOutcome::Done, Some(exchange)) => {
+            (OpOutcome::Done, Some(swap)) => {
                 self.empty_dir = false;
                 self.reclone = super::Reclone::default();
                 self.starts = super::StartLimiter::default();
                 self.persist(|record| {
-                    if record.life != exchange.life {
+                    if record.life != swap.life {
                         record.kept.insert(record.life);
                     }
-                    record.kept.remove(&exchange.life);
-                    record.life = exchange.life;
-                    record.lives = record.lives.max(lives);
+                    record.kept.remove(&swap.life);
+                    record.life = swap.life;
+                    record.lives = record.lives.max(incarnations);
                     record.exchange = None;
                     record.has_data = true;
                 });
             }
-            // There was nothing to take in, and nothing has changed.
-            (OpOutcome::Failed { refused: true, .. }, Some(exchange)) => {
-                self.not_restored = number.filter(|(life, _)| *life == exchange.life).map(|(_, number)| number);
+            // There was nothing to swap in, and nothing has changed.
+            (OpOutcome::Failed { refused: true, .. }, Some(swap)) => {
+                self.failed_restore = number.filter(|(incarnation, _)| *incarnation == swap.life).map(|(_, number)| number);
                 self.persist(|record| {
-                    record.kept.remove(&exchange.life);
+                    record.kept.remove(&swap.life);
                     record.exchange = None;
                 });
             }
-            // It may be done in part: it is done again, until it is.
+            // The swap may be partly done. Retry until it completes.
             _ => self.starts.failed(now),
         }
         self.server = Server::Down { empty: self.empty_dir };
     }
 
-    /// The restore under way that cannot succeed here.
-    pub(super) fn not_restored(&self) -> Option<u64> {
+    /// The number of the running restore, if it cannot succeed on this member.
+    pub(super) fn failed_restore(&self) -> Option<u64> {
         let restoring = self.state.restoring.as_ref().filter(|restoring| restoring.member == self.config.id)?;
-        let lame = self.record.life == restoring.life && self.starts.failures >= STARTS;
-        (lame || self.not_restored == Some(restoring.number)).then_some(restoring.number)
+        let cannot_start = self.record.life == restoring.life && self.starts.failures >= MAX_START_FAILURES;
+        (cannot_start || self.failed_restore == Some(restoring.number)).then_some(restoring.number)
     }
 
-    /// Whoever serves the newest epoch has the data that count; whoever follows with others is copied anew.
-    pub(super) fn note_life(&mut self) {
-        let known = self.state.lives >= self.record.lives && self.state.restoring.is_none() && self.record.exchange.is_none();
+    /// Reclones a replica whose data incarnation differs from that of the newest primary.
+    pub(super) fn check_incarnation(&mut self) {
+        let is_current =
+            self.state.lives >= self.record.lives && self.state.restoring.is_none() && self.record.exchange.is_none();
         // A rollback reuses an incarnation's number, and a replica may hold restored rows without having recorded it. Its agent may
         // have died as a reclone ended, or MariaDB's reused GTIDs may hide them.
         let is_suspect = self.record.lives < self.state.rolled_back;
-        if (self.record.life == self.state.life && !is_suspect) || !known || self.record.kept.contains(&self.state.life) {
+        if (self.record.life == self.state.life && !is_suspect) || !is_current || self.record.kept.contains(&self.state.life) {
             return;
         }
         if let Goal::Follow { epoch, .. } = &self.goal
             && *epoch == self.state.epoch
             && self.record.has_data
-            && self.reclone.wanted.is_none()
+            && self.reclone.reason.is_none()
             && !matches!(self.op.as_ref().map(|running| &running.op), Some(Op::Reclone { .. }))
         {
-            self.wants_copy("its data predate a restore", false);
+            self.request_reclone("its data predate a restore", false);
         }
     }
 }

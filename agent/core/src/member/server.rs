@@ -4,76 +4,71 @@ use std::time::Duration;
 
 use super::{Member, Op, ServerFacts};
 use crate::ids::{Ballot, Epoch, MemberId};
-use crate::message::{ServerStatus, Unfit};
+use crate::message::{Ineligible, ServerStatus};
 use crate::position::Position;
 use crate::time::Clocks;
 
 /// A replica drops a connection that was silent for at least four heartbeats of 1 s. One that ends much sooner was closed by its peer.
-const BEFORE_ANY_TIMEOUT: Duration = Duration::from_millis(2500);
+const PEER_CLOSE_WINDOW: Duration = Duration::from_millis(2500);
 
-/// The server process and what was done to it.
+/// The state of the server process.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Server {
-    /// No supervisor tells.
+    /// No supervisor has reported it.
     Unknown,
     /// No process.
     Down {
         /// The data directory is empty.
         empty: bool,
     },
-    /// It runs.
-    Up(What),
+    Up(ServerMode),
 }
 
-/// What a running server does, by our own acts.
+/// The mode in which the agent has put a running server.
 #[derive(Clone, Debug, PartialEq)]
-pub enum What {
-    /// Found running by a new agent; it replicates, or it was detached.
+pub enum ServerMode {
+    /// A restarted agent found it running. It may be replicating or detached.
     Found,
-    /// Read-only, follows nobody.
+    /// Read-only and not replicating.
     Detached,
-    /// Stopped receiving by the freeze of this ballot, and holds this.
-    Frozen(Ballot, Box<HeldFacts>),
-    /// Follows.
+    /// The freeze with this ballot has stopped its receiver.
+    Frozen(Ballot, Box<FrozenFacts>),
+    /// Replicating.
     Following {
-        /// The epoch.
         epoch: Epoch,
-        /// Its primary.
         primary: MemberId,
         /// Whether its receiver acknowledges.
         acknowledges: bool,
         /// See [`Op::Follow`].
         unsynced: bool,
     },
-    /// Was told to promote; may be writable.
+    /// It may already be writable.
     Promoting(Epoch),
     /// Writable.
     Serving(Epoch),
-    /// Was told to stop writing for a switchover.
+    /// Writes are being stopped for a switchover.
     Demoting(Epoch),
-    /// To be killed: an operation's outcome is unknown, or its time is over.
+    /// Being killed, because an operation's outcome is unknown or it must no longer run.
     Doomed,
 }
 
-/// What a frozen server holds.
+/// The position and eligibility of a frozen server.
 #[derive(Clone, Debug, PartialEq)]
-pub struct HeldFacts {
-    /// Received or executed.
+pub struct FrozenFacts {
+    /// Includes transactions that are received but not applied.
     pub position: Position,
-    /// What its transactions carry.
+    /// The server UUID (MySQL) or server ID (MariaDB) in its GTIDs.
     pub origin: String,
     /// Why it cannot be promoted.
-    pub unfit: Option<Unfit>,
+    pub unfit: Option<Ineligible>,
 }
-
-// === impl Member ===
 
 impl Member {
     /// The epoch in which the server is, or may be, writable.
     #[must_use]
-    pub fn live_epoch(&self) -> Option<Epoch> {
+    pub fn writable_epoch(&self) -> Option<Epoch> {
         match &self.server {
-            Server::Up(What::Promoting(epoch) | What::Serving(epoch) | What::Demoting(epoch)) => Some(*epoch),
+            Server::Up(ServerMode::Promoting(epoch) | ServerMode::Serving(epoch) | ServerMode::Demoting(epoch)) => Some(*epoch),
             _ => None,
         }
     }
@@ -88,54 +83,57 @@ impl Member {
             (Server::Unknown, _) => ServerStatus::Unknown,
             (Server::Down { .. }, _) => ServerStatus::Stopped,
             _ if self.is_suspended() => ServerStatus::Unhealthy,
-            // It stays primary, and a balancer that is told otherwise ends all sessions.
-            (Server::Up(What::Serving(_)), _) if self.is_only_slow(now) => ServerStatus::Running,
+            // It stays primary, and a load balancer would close all sessions if it were reported unhealthy.
+            (Server::Up(ServerMode::Serving(_)), _) if self.is_only_slow(now) => ServerStatus::Running,
             (Server::Up(_), _) if self.health.is_failing() => ServerStatus::Unhealthy,
             (Server::Up(_), _) => ServerStatus::Running,
         }
     }
 
     /// The end of the replication connection may be the first sign that the primary has died, so it is reported at once.
-    fn note_stream(&mut self, now: Clocks, facts: &ServerFacts) {
+    fn check_stream(&mut self, now: Clocks, facts: &ServerFacts) {
         match &self.status {
             None => self.stream_closed = false,
             Some((_, before)) if before.streams() == facts.streams() => {}
             Some((at, before)) => {
-                let silent = Duration::from_millis(before.receiver.map_or(0, |receiver| receiver.silent_ms));
-                self.stream_closed = before.streams() && silent + now.at_most_since(*at) < BEFORE_ANY_TIMEOUT;
+                let idle = Duration::from_millis(before.receiver.map_or(0, |receiver| receiver.silent_ms));
+                self.stream_closed = before.streams() && idle + now.at_most_since(*at) < PEER_CLOSE_WINDOW;
                 self.last_renew = None;
             }
         }
     }
 
-    pub(super) fn take_status(&mut self, now: Clocks, facts: ServerFacts) {
-        self.health.note(super::ProbeKind::Kept, now, Duration::ZERO, None);
-        self.note_position(now, &facts.position);
-        self.note_stream(now, &facts);
-        let replica = matches!(self.server, Server::Up(What::Following { .. } | What::Found | What::Detached | What::Frozen(..)));
+    pub(super) fn on_status(&mut self, now: Clocks, facts: ServerFacts) {
+        self.health.record(super::ProbeKind::Kept, now, Duration::ZERO, None);
+        self.record_position(now, &facts.position);
+        self.check_stream(now, &facts);
+        let replica = matches!(
+            self.server,
+            Server::Up(ServerMode::Following { .. } | ServerMode::Found | ServerMode::Detached | ServerMode::Frozen(..))
+        );
         if facts.writable && replica && self.op.is_none() {
-            // Nobody but us may open it: a server that is writable without a lease is fenced at once.
-            self.doom("it is writable without a lease");
+            // Only the agent may enable writes. A server that is writable without a lease is fenced immediately.
+            self.kill("it is writable without a lease");
         }
         self.finish_interrupted_demotion(now, &facts);
-        if facts.diverged && matches!(self.server, Server::Up(What::Following { .. })) && self.reclone.wanted.is_none() {
-            self.has_parted(facts.error.clone());
+        if facts.diverged && matches!(self.server, Server::Up(ServerMode::Following { .. })) && self.reclone.reason.is_none() {
+            self.mark_diverged(facts.error.clone());
         } else if facts.streams() {
-            self.reclone.renewed = false;
-            self.reclone.in_vain = 0;
+            self.reclone.skip_rewind = false;
+            self.reclone.futile_clones = 0;
         }
-        let stands =
+        let is_stalled =
             facts.waits_at.is_some() && self.status.as_ref().is_some_and(|(_, before)| before.waits_at == facts.waits_at);
-        self.sync.commits_stand(now, stands);
+        self.sync.set_stalled(now, is_stalled);
         if !facts.version.is_empty() {
             self.version.clone_from(&facts.version);
         }
         let moved = self.status.as_ref().is_none_or(|(_, before)| before.position != facts.position);
-        self.moves = if moved || facts.lag_ms > 0 { self.moves.saturating_add(1) } else { 0 };
-        self.note_applied(now, &facts);
+        self.busy_polls = if moved || facts.lag_ms > 0 { self.busy_polls.saturating_add(1) } else { 0 };
+        self.record_caught_up(now, &facts);
         self.apply_time.observe(now, facts.backlog());
-        self.note_synced(&facts);
+        self.check_synced(&facts);
         self.status = Some((now, facts));
-        self.recall();
+        self.clear_recovered_loss();
     }
 }

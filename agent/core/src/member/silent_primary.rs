@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::{Member, Output, Server, What};
+use super::{Member, Output, Server, ServerMode};
 use crate::ids::{EngineKind, MemberId};
 use crate::time::Clocks;
 
@@ -24,7 +24,7 @@ const PROBE_PAUSE: Duration = Duration::from_secs(1);
 #[non_exhaustive]
 pub enum Responder {
     /// Neither the server nor the agent.
-    Nobody,
+    Neither,
     /// Only the agent. It handles its own server, so no failover for silence follows.
     Agent,
     /// The server, or the kernel with a refusal. A connection attempt does not hang.
@@ -46,26 +46,22 @@ pub(super) struct SilentPrimary {
     responder: Option<Responder>,
     is_paused: bool,
     /// When this host ran again after a pause.
-    woke_at: Option<Clocks>,
+    resumed_at: Option<Clocks>,
 }
-
-// === impl SilentPrimary ===
 
 impl SilentPrimary {
     pub(super) fn pause(&mut self) {
-        (self.is_paused, self.woke_at) = (true, None);
+        (self.is_paused, self.resumed_at) = (true, None);
     }
 
-    pub(super) fn woke(&mut self, now: Clocks) {
-        self.woke_at = Some(now);
+    pub(super) fn on_host_resumed(&mut self, now: Clocks) {
+        self.resumed_at = Some(now);
     }
 
     pub(super) fn reset(&mut self) {
         (self.responder, self.is_paused) = (None, false);
     }
 }
-
-// === impl Member ===
 
 impl Member {
     pub(super) fn watch_silent_primary(&mut self, now: Clocks) {
@@ -79,7 +75,7 @@ impl Member {
         }
     }
 
-    pub(super) fn primary_probed(&mut self, now: Clocks, primary: MemberId, responder: Responder) {
+    pub(super) fn on_primary_probe(&mut self, now: Clocks, primary: MemberId, responder: Responder) {
         let is_current = self.followed_member() == Some(primary);
         let watch = &mut self.silent_primary;
         watch.is_probing = false;
@@ -88,11 +84,11 @@ impl Member {
     }
 
     pub(super) fn receiver_step(&self, now: Clocks) -> Option<ReceiverStep> {
-        let has_just_woken = self.silent_primary.woke_at.is_some_and(|at| now.at_least_since(at) < NET_TIMEOUT);
+        let just_resumed = self.silent_primary.resumed_at.is_some_and(|at| now.at_least_since(at) < NET_TIMEOUT);
         match (self.silent_primary.is_paused, self.silent_primary.responder?) {
-            (false, Responder::Nobody) => Some(ReceiverStep::Pause),
-            (false, Responder::Server) if has_just_woken => Some(ReceiverStep::Pause),
-            (true, Responder::Nobody) => Some(ReceiverStep::StayPaused),
+            (false, Responder::Neither) => Some(ReceiverStep::Pause),
+            (false, Responder::Server) if just_resumed => Some(ReceiverStep::Pause),
+            (true, Responder::Neither) => Some(ReceiverStep::StayPaused),
             (true, Responder::Server) => Some(ReceiverStep::Resume),
             _ => None,
         }
@@ -100,7 +96,7 @@ impl Member {
 
     fn followed_member(&self) -> Option<MemberId> {
         match self.server {
-            Server::Up(What::Following { primary, .. }) if !primary.is_outside() => Some(primary),
+            Server::Up(ServerMode::Following { primary, .. }) if !primary.is_source() => Some(primary),
             _ => None,
         }
     }

@@ -8,55 +8,53 @@
 //! Ending recovery writes to its own timeline. If another member has continued from an earlier point, this one is rewound like
 //! any former primary.
 
-use super::{Aid, Goal, Member, Op, Server, What};
+use super::{Goal, Member, Op, Server, ServerMode, StartupAid};
 use crate::ids::{EngineKind, MemberId};
 use crate::state::{Phase, Primary, SyncMode};
 use crate::time::Clocks;
 
-// === impl Member ===
-
 impl Member {
-    /// What helps the server that is being started.
     #[must_use]
-    pub fn aid(&self) -> Aid {
-        // Parted from its primary, it is told so again, and is rewound then.
-        let to_be_copied = self.reclone.wanted.is_some() && !self.reclone.parted;
+    pub fn startup_aid(&self) -> StartupAid {
+        // A diverged server still connects to its primary, detects the divergence again, and is then rewound.
+        let needs_clone = self.reclone.reason.is_some() && !self.reclone.diverged;
         match self.goal {
-            _ if !self.is_opening() || !self.is_durable(self.goal_seq) || to_be_copied => Aid::None,
-            Goal::Follow { primary, .. } if !self.record.wrote_last => Aid::Receive(primary),
-            _ if self.may_end_recovery() => Aid::EndRecovery,
-            Goal::Follow { primary, .. } => Aid::Find(primary),
-            _ => Aid::None,
+            _ if !self.is_starting() || !self.is_durable(self.goal_seq) || needs_clone => StartupAid::None,
+            Goal::Follow { primary, .. } if !self.record.wrote_last => StartupAid::Receive(primary),
+            _ if self.may_end_recovery() => StartupAid::EndRecovery,
+            Goal::Follow { primary, .. } => StartupAid::Find(primary),
+            _ => StartupAid::None,
         }
     }
 
-    /// Whether the server was started, and lets nobody in yet.
-    pub(super) fn is_opening(&self) -> bool {
-        let starting = self.op.as_ref().is_some_and(|running| running.op == Op::Start) && self.start_ended.is_none();
+    /// Whether the server was started and does not accept connections yet.
+    pub(super) fn is_starting(&self) -> bool {
+        let starting = self.op.as_ref().is_some_and(|running| running.op == Op::Start) && self.start_exit.is_none();
         starting && matches!(self.server, Server::Down { .. })
     }
 
-    /// Whether nobody else has written what this server holds, and nobody else serves.
+    /// Whether this server was the last writer of its data, and no other primary is serving.
     pub(super) fn may_end_recovery(&self) -> bool {
-        self.record.wrote_last && (self.deserted || !self.is_replaced())
+        self.record.wrote_last && (self.failover_pending || !self.is_replaced())
     }
 
-    /// MySQL, MariaDB: whether a former primary waits until its successor serves. Before its start it gives up what nobody acknowledged,
-    /// if it knows what that one holds, and need not be copied. It does not wait where it may be the one that is waited for.
+    /// MySQL, MariaDB: whether a former primary delays its start until its successor is writable. Knowing the successor's
+    /// position, it can truncate unacknowledged writes and avoid a reclone. It does not wait if the cluster may be waiting for
+    /// it.
     pub(super) fn expects_successor(&self, now: Clocks) -> bool {
-        let soon = self.starts.successor_by.is_some_and(|at| now.raw < at.raw);
+        let in_time = self.starts.successor_deadline.is_some_and(|at| now.raw < at.raw);
         let needed = matches!(self.goal, Goal::Serve { .. }) || self.state.settings.failover.min_interval_ms > 0;
-        self.config.engine != EngineKind::Postgres && soon && self.is_dispensable() && !needed && !self.is_replaced()
+        self.config.engine != EngineKind::Postgres && in_time && self.is_dispensable() && !needed && !self.is_replaced()
     }
 
     /// Whether a successor's commits would not wait for this very server.
     pub(super) fn is_dispensable(&self) -> bool {
         let sync = &self.state.sync;
         let others = sync.members.iter().filter(|id| **id != self.config.id).count() as u64;
-        // Until it is appointed, the successor is one of them.
+        // Until its promotion, the successor is counted in `others`.
         let newer = Some(self.state.epoch) > self.record.promoted;
-        let appointed = newer && self.state.primary.as_ref().is_some_and(|primary| primary.member != self.config.id);
-        sync.mode == SyncMode::Sync && others + u64::from(appointed) > u64::from(sync.required_acks)
+        let has_successor = newer && self.state.primary.as_ref().is_some_and(|primary| primary.member != self.config.id);
+        sync.mode == SyncMode::Sync && others + u64::from(has_successor) > u64::from(sync.required_acks)
     }
 
     pub(super) fn is_replaced(&self) -> bool {
@@ -64,16 +62,16 @@ impl Member {
         self.state.primary.as_ref().is_some_and(|primary| primary.member != self.config.id && serves(primary))
     }
 
-    /// Whether a new agent found the server running, and has no answer from it: it may let nobody in.
-    pub(super) fn is_unheard(&self) -> bool {
-        self.server == Server::Up(What::Found) && self.status.is_none()
+    /// Whether a restarted agent found the server running but has no status yet. The server may be refusing connections.
+    pub(super) fn awaits_first_status(&self) -> bool {
+        self.server == Server::Up(ServerMode::Found) && self.status.is_none()
     }
 
-    /// Before anything of another's reaches the data, the disk knows that they are not this server's own any more. A server that does
-    /// not answer could receive nothing: it is started anew first. A copy needs no answer.
-    pub(super) fn yields_history(&mut self) -> bool {
+    /// Clears `wrote_last` before another server's writes reach the data, and returns whether that is durable. An unresponsive
+    /// server cannot replicate, so it is restarted first, unless it is to be recloned.
+    pub(super) fn clear_wrote_last(&mut self) -> bool {
         if self.record.wrote_last {
-            if self.is_unheard() && self.reclone.wanted.is_none() {
+            if self.awaits_first_status() && self.reclone.reason.is_none() {
                 return false;
             }
             self.goal_seq = self.persist(|record| record.wrote_last = false);
@@ -81,24 +79,26 @@ impl Member {
         self.is_durable(self.goal_seq)
     }
 
-    /// A successor is there to receive from.
-    pub(super) fn serves(&mut self, successor: MemberId) {
+    /// The successor is ready to be replicated from.
+    pub(super) fn on_successor_serving(&mut self, successor: MemberId) {
         if matches!(self.goal, Goal::Follow { primary, .. } if primary == successor) && !self.may_end_recovery() {
-            self.yields_history();
+            self.clear_wrote_last();
         }
     }
 
-    /// A start may take hours: what has become of its reasons meanwhile.
+    /// Aborts a start that has become obsolete. A start may take hours.
     pub(super) fn watch_start(&mut self, now: Clocks) {
-        let opens = self.is_opening();
-        let ends =
+        let is_starting = self.is_starting();
+        let ends_recovery =
             matches!(self.server, Server::Down { .. }) && self.op.as_ref().is_some_and(|running| running.op == Op::EndRecovery);
-        if opens && self.is_called_off() {
-            self.doom("its restore was cancelled");
-        } else if opens && self.reclone.wanted.is_some() && !self.reclone.parted && self.may_reclone(now) {
-            self.doom("a reclone is pending");
-        } else if (opens || ends) && self.leaving.is_some_and(|(since, patience)| now.at_least_since(since) > patience) {
-            self.doom("a shutdown was requested");
+        if is_starting && self.is_restore_cancelled() {
+            self.kill("its restore was cancelled");
+        } else if is_starting && self.reclone.reason.is_some() && !self.reclone.diverged && self.may_reclone(now) {
+            self.kill("a reclone is pending");
+        } else if (is_starting || ends_recovery)
+            && self.leaving.is_some_and(|(since, timeout)| now.at_least_since(since) > timeout)
+        {
+            self.kill("a shutdown was requested");
         }
     }
 }

@@ -1,14 +1,15 @@
-//! The sync set, driven by the member that serves (docs/development/failover-protocol.md).
+//! The primary's management of the sync set (docs/development/failover-protocol.md). The "rule" is the number of acknowledgements
+//! that the server's commits wait for. To "release" is to set it to 0.
 //!
 //! ```text
 //!   loosening:   commit to Raft ──► change the server
-//!   tightening:  change the server ──► see it in force ──► commit to Raft, with the floor
+//!   tightening:  change the server ──► confirm it ──► commit to Raft, with the minimum promotion position
 //!
-//!   Sync ──(too few attached)──► commit Degraded ──► release           only by a Degraded commit of this agent's own
-//!   Degraded ──► commit members ──► receivers on ──► rule on ──► marker acknowledged, floor ──► commit Sync
+//!   Sync ──(too few attached)──► commit Degraded ──► release           only after this agent's own Degraded commit
+//!   Degraded ──► commit members ──► receivers on ──► rule on ──► marker acknowledged, read position ──► commit Sync
 //! ```
 //!
-//! One act at a time: while a proposal is unanswered the rule does not change, and the other way round.
+//! One action runs at a time: the rule never changes while a proposal is pending, and vice versa.
 
 mod actions;
 mod backlog;
@@ -22,32 +23,29 @@ use std::time::Duration;
 
 use backlog::{Backlog, Progress};
 
-use super::{Member, Output, Server, What};
+use super::{Member, Output, Server, ServerMode};
 use crate::ids::{Epoch, MemberId};
-use crate::message::{Memory, PeerSummary};
+use crate::message::{AckedWrites, PeerSummary};
 use crate::position::Position;
 use crate::settings::{Durability, Settings};
 use crate::state::{Applied, Phase, SyncChange, SyncMode};
 use crate::time::Clocks;
 
-/// MariaDB's servers wait for one acknowledgement of any replica: with more than two in the set all must answer a freeze.
+/// MariaDB waits for one acknowledgement from any replica, so all of a larger set would have to answer a freeze.
 const MARIADB_SET_MAX: usize = 2;
-/// What is known of attached replicas does not count when it is older.
-const FRESH: Duration = Duration::from_millis(2000);
-/// Pause after a rule that nobody acknowledged under: while it is tried, clients wait.
-const PROVE_AGAIN: Duration = Duration::from_secs(5);
-/// Pause after an act that failed.
+/// An older poll of the attached replicas is ignored.
+const POLL_TTL: Duration = Duration::from_millis(2000);
+/// The pause after a rule that no replica acknowledged. Clients wait during each attempt.
+const CONFIRM_RETRY: Duration = Duration::from_secs(5);
+/// The pause after a failed action.
 const RETRY: Duration = Duration::from_millis(500);
 
 /// An operation on the lane of the sync set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SyncOp {
-    /// Put this wait in force; 0 releases.
-    SetRule {
-        /// How many acknowledgements.
-        required_acks: u32,
-    },
-    /// Prove the rule in force, read the floor.
+    /// Set how many acknowledgements commits wait for. 0 releases waiting commits.
+    SetRule { required_acks: u32 },
+    /// Confirm that the rule is in force, and read the minimum promotion position.
     Confirm,
     /// Make it impossible for the member to acknowledge.
     Exclude(MemberId),
@@ -55,61 +53,58 @@ pub enum SyncOp {
     Include(MemberId),
 }
 
-/// A replica as the serving server sees it.
+/// A replica as the primary's server sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AttachedReplica {
-    /// Which.
     pub member: MemberId,
     /// Whether it can acknowledge.
     pub acknowledges: bool,
-    /// Whether it streams.
     pub streaming: bool,
-    /// Whether the server may still read its log up to where the replica is (MySQL, which says the same while it sends).
+    /// MySQL: the primary may still be scanning its binlog for the replica's position. It shows the same state while sending.
     pub seeks: bool,
 }
 
-/// State of the lane.
+/// The state of the sync set's lane.
 #[derive(Debug, Default)]
 pub(crate) struct SyncDriver {
-    /// What the server waits for, as this agent knows; `None` after an adoption.
+    /// How many acknowledgements the server waits for. `None` if unknown after an agent restart.
     rule: Option<u32>,
-    /// The members that the rule names.
-    named: BTreeSet<MemberId>,
+    rule_members: BTreeSet<MemberId>,
     attached: BTreeMap<MemberId, (AttachedReplica, Clocks)>,
     polled: Option<Clocks>,
     missing: BTreeMap<MemberId, Clocks>,
     too_few_since: Option<Clocks>,
-    /// When the replicas' silence last had a cause that was not theirs.
-    excused: Option<Clocks>,
-    /// Since when commits have waited without any that went on: replicas look attached, and do not answer.
+    /// When the replicas last seemed absent through no fault of their own.
+    timer_reset: Option<Clocks>,
+    /// Since when commits have waited without progress. Replicas may look attached and yet not acknowledge.
     stalled_since: Option<Clocks>,
-    /// Whose streams are to be cut, so that only a connection that works counts again.
-    to_cut: BTreeSet<MemberId>,
+    /// Replicas to disconnect, so that only a working connection counts again.
+    to_disconnect: BTreeSet<MemberId>,
     peers: BTreeMap<MemberId, (PeerSummary, Clocks)>,
     report_age_max: Duration,
     backlog: Backlog,
-    brake: commit_throttle::CommitThrottle,
-    /// Excluded by us, at this sync version.
+    throttle: commit_throttle::CommitThrottle,
+    /// The replicas that this agent has locked out, with the sync set version at that time.
     excluded: BTreeMap<MemberId, u64>,
-    /// Whether their accounts are locked is not known: a lock may have been copied, replicated, or set by a predecessor.
-    unknown: BTreeSet<MemberId>,
-    /// Whose account was looked at since this run began.
-    met: BTreeSet<MemberId>,
-    /// A predecessor's proposal may be undecided: nothing but a commit of our own until it is.
+    /// Replicas whose account may be locked. A lock can be cloned, replicated, or left by an earlier agent.
+    maybe_locked: BTreeSet<MemberId>,
+    /// Replicas whose account has been considered since this primary or agent started.
+    tracked: BTreeSet<MemberId>,
+    /// A proposal of the previous agent may be undecided. This agent must commit its own before doing anything else.
     barrier: bool,
-    /// Replicas have acknowledged in this run: who was appointed alone is alone no more.
-    accompanied: bool,
+    /// Replicas have acknowledged since the promotion, so a primary promoted without them no longer degrades immediately.
+    had_acks: bool,
     running: Option<(u64, SyncOp)>,
     proposal: Option<Pending>,
-    /// Losses of memory that were told before the floor under way is read.
+    /// The IDs of the reboot losses reported before the pending minimum promotion position was read.
     losses: BTreeMap<MemberId, u64>,
-    /// Our last commit made this version; decide nothing before it is applied here.
+    /// The version of this agent's last commit. Decisions wait until it is applied locally.
     await_version: u64,
     step: Step,
     not_before: Option<Clocks>,
-    /// Accounts could not be changed: a backup may hold a lock for hours.
+    /// Set after an account change fails. A backup may hold the lock for hours.
     accounts_not_before: Option<Clocks>,
-    /// Whose account the server refuses, and its words.
+    /// Replicas whose account could not be unlocked, with the server's error.
     refused: BTreeMap<MemberId, String>,
 }
 
@@ -122,25 +117,23 @@ struct Pending {
     release: bool,
 }
 
-/// What the running sequence does next, once the act before it has ended.
+/// The next step of the running change.
 #[derive(Debug, Default, PartialEq)]
 enum Step {
     #[default]
     Idle,
-    /// Our own `Degraded` is committed: the wait may be released.
+    /// This agent's own `Degraded` is committed, so commits may stop waiting.
     Release,
-    /// The server waits for so many; next: prove it.
-    Prove { members: BTreeSet<MemberId>, acks: u32 },
-    /// Next: commit, with this floor.
-    Commit { members: BTreeSet<MemberId>, acks: u32, floor: Position },
+    /// Confirm that the server waits for `acks` acknowledgements.
+    Confirm { members: BTreeSet<MemberId>, acks: u32 },
+    /// Commit the sync set to Raft.
+    Commit { members: BTreeSet<MemberId>, acks: u32, min_position: Position },
 }
 
-/// A replica's report that is older than this does not count: it comes with each of its renewals, and on with the next of ours.
+/// An older replica report is ignored. It takes one renewal to reach the leader, and another to reach the primary.
 fn report_age_max(settings: &Settings) -> Duration {
-    (2 * settings.renew_interval() + Duration::from_secs(1)).max(FRESH)
+    (2 * settings.renew_interval() + Duration::from_secs(1)).max(POLL_TTL)
 }
-
-// === impl SyncOp ===
 
 impl SyncOp {
     /// All names, for metrics.
@@ -158,108 +151,104 @@ impl SyncOp {
     }
 }
 
-// === impl SyncDriver ===
-
 impl SyncDriver {
     pub(super) fn reset(&mut self) {
         *self = Self::default();
     }
 
-    /// Nothing runs, nothing is missing, nothing is waited for.
-    pub(crate) fn is_at_rest(&self) -> bool {
+    /// Whether no change is running, no replica is missing, and no commit is stalled.
+    pub(crate) fn is_idle(&self) -> bool {
         let quiet = self.running.is_none() && self.proposal.is_none() && self.step == Step::Idle && !self.barrier;
         quiet && self.missing.is_empty() && self.too_few_since.is_none() && self.stalled_since.is_none()
     }
 
-    pub(super) fn promoted(&mut self, required_acks: u32) {
+    pub(super) fn on_promoted(&mut self, required_acks: u32) {
         *self = Self { rule: Some(required_acks), ..Self::default() };
     }
 
-    pub(super) fn adopted(&mut self) {
-        *self = Self { barrier: true, accompanied: true, ..Self::default() };
+    pub(super) fn on_adopted(&mut self) {
+        *self = Self { barrier: true, had_acks: true, ..Self::default() };
     }
 
-    pub(super) fn attached(&mut self, now: Clocks, replicas: Vec<AttachedReplica>) {
+    pub(super) fn set_attached(&mut self, now: Clocks, replicas: Vec<AttachedReplica>) {
         self.attached = replicas.into_iter().map(|replica| (replica.member, (replica, now))).collect();
         self.polled = Some(now);
     }
 
-    pub(super) fn peers(&mut self, now: Clocks, peers: Vec<PeerSummary>, settings: &Settings) {
+    pub(super) fn set_peers(&mut self, now: Clocks, peers: Vec<PeerSummary>, settings: &Settings) {
         self.report_age_max = report_age_max(settings);
         self.peers = peers.into_iter().map(|peer| (peer.member, (peer, now))).collect();
     }
 
-    pub(super) fn proposed(&mut self, now: Clocks, id: u64, applied: Option<Applied>) {
+    pub(super) fn on_proposed(&mut self, now: Clocks, id: u64, applied: Option<Applied>) {
         let Some(pending) = self.proposal.take_if(|pending| pending.id == id) else { return };
         match applied {
             Some(Applied::Changed) => {
                 self.await_version = pending.change.version + 1;
                 self.barrier = false;
-                self.accompanied |= pending.change.floor.is_some();
+                self.had_acks |= pending.change.floor.is_some();
                 self.step = if pending.release { Step::Release } else { Step::Idle };
             }
             Some(_) => {
                 self.step = Step::Idle;
                 self.not_before = Some(now.plus(RETRY));
             }
-            // Unknown: the same command again. It is a compare-and-swap on the version, so at most one of the two applies.
+            // Outcome unknown: retry. The command is a compare-and-swap on the version, so at most one copy applies.
             None => self.proposal = Some(Pending { sent: None, ..pending }),
         }
     }
 
-    /// A status came: whether commits wait, and nothing was acknowledged since the last one.
-    pub(super) fn commits_stand(&mut self, now: Clocks, stand: bool) {
-        self.stalled_since = stand.then(|| self.stalled_since.unwrap_or(now));
+    /// `stalled`: commits are waiting, and nothing was acknowledged since the previous status.
+    pub(super) fn set_stalled(&mut self, now: Clocks, stalled: bool) {
+        self.stalled_since = stalled.then(|| self.stalled_since.unwrap_or(now));
     }
 
-    /// Whether commits wait and none goes on.
-    pub(super) fn is_standing(&self) -> bool {
+    pub(super) fn commits_stalled(&self) -> bool {
         self.stalled_since.is_some()
     }
 
-    /// Why replicas that are well stay out of the set.
+    /// Why healthy replicas stay out of the set.
     pub(super) fn warnings(&self) -> Vec<String> {
-        self.refused.iter().map(|(member, why)| format!("{member} cannot join the sync set: {why}")).collect()
+        self.refused.iter().map(|(member, error)| format!("{member} cannot join the sync set: {error}")).collect()
     }
 
-    /// Replicas whose machines have forgotten something, however old their reports: each loss has a number of its own.
-    fn told_losses(&self) -> BTreeMap<MemberId, u64> {
-        let loss = |peer: &PeerSummary| if let Memory::Lost(loss) = peer.memory { Some((peer.member, loss)) } else { None };
+    /// The replicas that may have lost writes in a reboot. Stale reports count too, because each loss has a unique ID.
+    fn reported_losses(&self) -> BTreeMap<MemberId, u64> {
+        let loss = |peer: &PeerSummary| if let AckedWrites::Lost(loss) = peer.memory { Some((peer.member, loss)) } else { None };
         self.peers.values().filter_map(|(peer, _)| loss(peer)).collect()
     }
 
-    fn streams(&self, member: MemberId, acknowledges: bool) -> bool {
-        self.attached.get(&member).is_some_and(|(replica, _)| replica.streaming && (replica.acknowledges || !acknowledges))
+    fn streams(&self, member: MemberId, must_ack: bool) -> bool {
+        self.attached.get(&member).is_some_and(|(replica, _)| replica.streaming && (replica.acknowledges || !must_ack))
     }
 
     /// Whether as many replicas acknowledge as commits wait for.
-    pub(super) fn has_enough(&self) -> bool {
-        let acknowledge =
-            self.attached.iter().filter(|(member, (replica, _))| self.streams(**member, true) && !replica.seeks).count();
-        self.rule.is_none_or(|rule| acknowledge as u64 >= u64::from(rule))
+    pub(super) fn has_enough_acks(&self) -> bool {
+        let acking = self.attached.iter().filter(|(member, (replica, _))| self.streams(**member, true) && !replica.seeks).count();
+        self.rule.is_none_or(|rule| acking as u64 >= u64::from(rule))
     }
 
-    /// How many of them stream; `None` before the server was asked.
-    pub(super) fn attached_of(&self, members: &BTreeSet<MemberId>) -> Option<u64> {
+    /// How many of `members` are streaming. `None` before the first poll.
+    pub(super) fn count_streaming(&self, members: &BTreeSet<MemberId>) -> Option<u64> {
         self.polled.map(|_| members.iter().filter(|member| self.streams(**member, false)).count() as u64)
     }
 
-    /// How far a replica that streams has come; `None` when it does not stream. An old report is a lower bound.
+    /// A replica's catch-up progress, or `None` if it is not streaming. An old report is a lower bound.
     fn progress(&self, member: MemberId, now: Clocks) -> Option<Progress> {
         let report = self.peers.get(&member).map(|(report, _)| report);
         self.streams(member, false).then(|| self.backlog.progress(now, member, report))
     }
 
-    /// Neither the server nor the replicas have told yet how far they are.
-    fn knows_little(&self) -> bool {
+    /// Whether the primary's position or the replicas' positions are still unknown.
+    fn lacks_positions(&self) -> bool {
         self.backlog.is_empty() || self.peers.is_empty()
     }
 
-    /// Compares the replicas that stream with what the server held at `at` and in the `window` before.
-    fn measure(&mut self, at: Clocks, held: &Position, window: Duration) {
-        if self.backlog.mark(at, held, window) {
+    /// Compares the streaming replicas with the primary's `position` at `at`, and with those in the `window` before.
+    fn measure(&mut self, at: Clocks, position: &Position, window: Duration) {
+        if self.backlog.sample(at, position, window) {
             for (member, _) in self.attached.iter().filter(|(_, (replica, _))| replica.streaming) {
-                self.backlog.look(at, *member, self.peers.get(member).map(|(report, _)| report));
+                self.backlog.observe(at, *member, self.peers.get(member).map(|(report, _)| report));
             }
         }
     }
@@ -270,8 +259,8 @@ impl SyncDriver {
     }
 
     /// Restarts the timers that lead to degradation and eviction.
-    pub(super) fn excuse_replicas(&mut self, now: Clocks) {
-        self.excused = Some(now);
+    pub(super) fn restart_timers(&mut self, now: Clocks) {
+        self.timer_reset = Some(now);
         self.missing.values_mut().for_each(|since| *since = now);
     }
 
@@ -282,49 +271,47 @@ impl SyncDriver {
     }
 }
 
-// === impl Member ===
-
 impl Member {
     pub(super) fn drive_sync(&mut self, now: Clocks) {
-        let Server::Up(What::Serving(epoch)) = self.server else { return };
+        let Server::Up(ServerMode::Serving(epoch)) = self.server else { return };
         if self.state.epoch != epoch || matches!(self.state.phase_of(epoch), Some(Phase::Vacated { .. }) | None) {
             return;
         }
-        self.propose_again(now);
+        self.send_proposal(now);
         self.measure_replicas();
         if self.misses_renewals(now) || self.has_disk_fault() {
             // The fault may be here. Degrading would rule out a failover, or take effect just when the replicas are back.
-            self.sync.excuse_replicas(now);
+            self.sync.restart_timers(now);
         }
-        let silent = self.status.as_ref().is_some_and(|(at, _)| now.at_least_since(*at) > FRESH / 2);
-        if self.is_suspended() || self.health.hangs() || (silent && self.health.may_wait_long(now)) {
-            // It says nothing of its replicas, and could not be told to wait for none. Whoever degraded for it would keep complete
-            // replicas from taking over.
+        let is_stale = self.status.as_ref().is_some_and(|(at, _)| now.at_least_since(*at) > POLL_TTL / 2);
+        if self.is_suspended() || self.health.is_hung() || (is_stale && self.health.may_wait_long(now)) {
+            // The server can neither list its replicas nor change its rule. Degrading would only prevent a failover to up-to-date
+            // replicas.
             self.sync.too_few_since = None;
             return;
         }
-        let fresh = FRESH.max(self.health.crowd_patience(now).unwrap_or_default());
-        if self.sync.polled.is_some_and(|at| now.at_least_since(at) > fresh) {
-            self.sync.attached.clear(); // A poll that fails proves nobody attached.
+        let ttl = POLL_TTL.max(self.health.overload_timeout(now).unwrap_or_default());
+        if self.sync.polled.is_some_and(|at| now.at_least_since(at) > ttl) {
+            self.sync.attached.clear(); // Without a recent poll, no replica counts as attached.
         }
         let polled = self.sync.polled.is_some();
-        let waits = self.sync.not_before.is_some_and(|at| now.raw < at.raw);
+        let backing_off = self.sync.not_before.is_some_and(|at| now.raw < at.raw);
         if self.sync.running.is_some() || self.sync.proposal.is_some() || !polled {
             return;
         }
-        self.note_missing(now);
+        self.track_missing(now);
         match std::mem::take(&mut self.sync.step) {
-            Step::Release if waits => self.sync.step = Step::Release,
-            Step::Release => self.sync_op(SyncOp::SetRule { required_acks: 0 }),
-            Step::Prove { members, acks } => {
-                self.sync.step = Step::Prove { members, acks };
-                self.sync.losses = self.sync.told_losses();
-                self.sync_op(SyncOp::Confirm);
+            Step::Release if backing_off => self.sync.step = Step::Release,
+            Step::Release => self.start_sync_op(SyncOp::SetRule { required_acks: 0 }),
+            Step::Confirm { members, acks } => {
+                self.sync.step = Step::Confirm { members, acks };
+                self.sync.losses = self.sync.reported_losses();
+                self.start_sync_op(SyncOp::Confirm);
             }
-            Step::Commit { members, acks, floor } => {
-                self.propose_sync(now, SyncMode::Sync, members, acks, Some(floor), false);
+            Step::Commit { members, acks, min_position } => {
+                self.propose_sync(now, SyncMode::Sync, members, acks, Some(min_position), false);
             }
-            Step::Idle if waits || self.state.sync.version < self.sync.await_version => {}
+            Step::Idle if backing_off || self.state.sync.version < self.sync.await_version => {}
             Step::Idle => self.decide_sync(now, epoch),
         }
     }
@@ -332,9 +319,9 @@ impl Member {
     fn measure_replicas(&mut self) {
         let Some((at, facts)) = &self.status else { return };
         let settings = &self.state.settings;
-        // So long the proof of the rule may wait for a replica, and writes with it.
-        let trial = if self.state.sync.mode == SyncMode::Sync { Duration::ZERO } else { settings.sync_change_timeout() };
-        self.sync.measure(*at, &facts.position, report_age_max(settings) + trial);
+        // Confirming the rule may wait this long for a replica, and so may writes.
+        let confirm_time = if self.state.sync.mode == SyncMode::Sync { Duration::ZERO } else { settings.sync_change_timeout() };
+        self.sync.measure(*at, &facts.position, report_age_max(settings) + confirm_time);
     }
 
     fn decide_sync(&mut self, now: Clocks, epoch: Epoch) {
@@ -344,21 +331,21 @@ impl Member {
             return;
         }
         if self.sync.accounts_not_before.is_some_and(|at| now.raw < at.raw) {
-            self.degrade_at_least(now);
+            self.degrade_if_needed(now);
             return;
         }
-        if self.readmit(now) || self.exclude_stranger() || self.exclude_removed() {
+        if self.readmit(now) || self.exclude_unlisted() || self.exclude_removed() {
             return;
         }
         match (durability, mode) {
             (Durability::Async, SyncMode::Async) => {
                 let members = self.state.sync.members.clone();
-                let leaves = |member: &MemberId| self.leaves(*member, now);
+                let leaves = |member: &MemberId| self.must_leave(*member, now);
                 let rest: BTreeSet<MemberId> = members.iter().filter(|member| !leaves(member)).copied().collect();
                 if self.sync.rule != Some(0) {
                     self.propose_sync(now, SyncMode::Async, members, 0, None, true);
                 } else if rest != members {
-                    // It may be copied anew only once it is in no set, though nobody waits for it.
+                    // A member may be recloned only outside the set, even though no commit waits for it.
                     self.propose_sync(now, SyncMode::Async, rest, 0, None, false);
                 }
             }
@@ -366,22 +353,21 @@ impl Member {
                 let members = self.state.sync.members.clone();
                 self.propose_sync(now, SyncMode::Async, members, 0, None, true);
             }
-            (_, SyncMode::Sync) => self.keep_sync(now, epoch),
+            (_, SyncMode::Sync) => self.maintain_sync(now, epoch),
             (_, SyncMode::Degraded | SyncMode::Async | SyncMode::Outside) => self.recover_sync(now, epoch),
         }
     }
 
-    /// The first act after an adoption: a commit of our own, after which no older proposal can be applied any more. The rule
-    /// on the server stays as it is.
+    /// A restarted agent first makes a commit of its own, which voids all older proposals. The server's rule is unchanged.
     fn pass_barrier(&mut self, now: Clocks) {
         let (mode, acks, set) = (self.state.sync.mode, self.state.sync.required_acks, self.state.sync.members.clone());
         match mode {
             SyncMode::Sync if acks == 0 => self.sync.barrier = false,
-            SyncMode::Sync if self.has_enough(&set, acks) && !self.is_stalled(now) => {
+            SyncMode::Sync if self.has_enough_acks(&set, acks) && !self.is_stalled(now) => {
                 self.sync.too_few_since = None;
-                self.sync.step = Step::Prove { members: set, acks };
+                self.sync.step = Step::Confirm { members: set, acks };
             }
-            SyncMode::Sync => self.degrade_in_time(now, set, acks),
+            SyncMode::Sync => self.degrade_after_timeout(now, set, acks),
             SyncMode::Degraded | SyncMode::Async | SyncMode::Outside => self.propose_sync(now, mode, set, acks, None, false),
         }
     }

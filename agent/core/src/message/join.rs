@@ -7,22 +7,20 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{EngineKind, MemberId};
 use crate::state::MemberInfo;
 
-/// A member asks to take part: a newcomer, one of the first members that was not taken in yet, or one that finds no leader and
-/// may have been moved or removed meanwhile. The same request twice has the same answer.
+/// An idempotent request for admission. It comes from a new member, an initial member that is not admitted yet, or one that finds
+/// no leader and may have been moved or removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Join {
-    /// Random number of its Raft directory: who it is, until it has an id, and proof ever after.
+    /// The random ID of its Raft directory. It identifies the member until it has an ID, and proves its identity afterwards.
     pub directory: u64,
-    /// The id that it has, or that its settings or certificate say; `None`: assign one.
+    /// Its assigned ID, or the one in its configuration or certificate. `None` requests a new one.
     pub id: Option<MemberId>,
-    /// How it describes itself.
     pub info: MemberInfo,
-    /// The kind of its server.
     pub engine: EngineKind,
-    /// Whether its agent can read settings that are not [plain](crate::Settings::are_plain); older ones do not say so.
+    /// Whether its agent can read settings that are not [backward compatible](crate::Settings::are_plain). Older agents omit it.
     #[serde(default)]
     pub reads_all_settings: bool,
-    /// See [`super::Report::brakes`].
+    /// Whether its agent supports flow control: see [`super::Report::brakes`].
     #[serde(default)]
     pub brakes: bool,
     /// See [`super::Report::knows_stall_tolerance`].
@@ -34,21 +32,19 @@ pub struct Join {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JoinReply {
-    /// It belongs to the cluster, under this id.
+    /// The member is admitted under this ID.
     Taken {
-        /// Its id.
         id: MemberId,
-        /// Identity of the cluster.
         cluster_id: String,
-        /// Where the other members are.
+        /// The peer addresses of the other members.
         peers: BTreeMap<MemberId, String>,
     },
     /// The member that was asked belongs to no cluster.
     NoCluster,
-    /// Not now: ask again.
+    /// Retry later.
     NotYet(String),
-    /// Never with this directory and id: why, and what to do.
+    /// A permanent refusal of this directory and ID, with the reason and the remedy.
     Never(String),
-    /// The same, for its id was removed from the cluster, or is spent.
+    /// A permanent refusal, because the ID was removed from the cluster or cannot be reused.
     Removed(String),
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Memory;
+use super::AckedWrites;
 use crate::ids::{Ballot, Epoch, MemberId, Nonce};
 use crate::position::Position;
 
@@ -12,65 +12,50 @@ use crate::position::Position;
 pub enum Order {
     /// Stop receiving, promise not to receive or become writable in any epoch up to this one, then report the position.
     Freeze {
-        /// By which attempt of which coordinator.
         ballot: Ballot,
-        /// Up to which epoch.
         epoch: Epoch,
         /// A switchover: receive up to this position first, for as long as the order's deadline allows.
         reach: Option<Position>,
-        /// Loss was accepted by a person: those answer, too, whose data were given up, for nobody else may be left.
+        /// An operator has accepted data loss. Members that await a reclone answer too, because no other may be left.
         #[serde(default)]
         forced: bool,
     },
-    /// Receive from the primary of this epoch.
+    /// Replicate from the primary of this epoch.
     Follow {
-        /// By which attempt of which coordinator.
         ballot: Ballot,
-        /// Which epoch.
         epoch: Epoch,
-        /// Its primary.
         primary: MemberId,
-        /// The sync version that the next field is taken from.
+        /// The version of the sync set that `in_sync_set` refers to.
         sync_version: u64,
         /// Whether the member is in the sync set.
         in_sync_set: bool,
-        /// What the primary holds at least: the floor of the state.
+        /// A lower bound of the primary's position: the minimum promotion position.
         primary_holds: Option<Position>,
-        /// From whom to copy, where that is not the primary.
+        /// The member to clone, if it is not the primary.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         donor: Option<MemberId>,
     },
     /// Become the primary of this epoch.
     Promote {
-        /// By which attempt of which coordinator.
         ballot: Ballot,
-        /// Which epoch.
         epoch: Epoch,
         /// A lease, where the freeze answer asked for one: (request, length in ms).
         grant: Option<(u64, u64)>,
-        /// The sync version of the appointment.
+        /// The version of the sync set at the promotion.
         sync_version: u64,
         /// How many acknowledgements commits wait for; 0 for none.
         required_acks: u32,
         /// See [`crate::state::ClusterState::timeline_ahead`].
         #[serde(default)]
         timeline: Option<u32>,
-        /// How long the commit of the appointment took: for the history.
+        /// How long Raft took to commit the promotion, for the history.
         #[serde(default)]
         commit_ms: f64,
     },
     /// Initialise the empty data directory: the first database of the cluster.
-    Initialise {
-        /// By which attempt of which coordinator.
-        ballot: Ballot,
-    },
+    Initialise { ballot: Ballot },
     /// Stop being primary of this epoch, and report the final position.
-    Demote {
-        /// By which attempt of which coordinator.
-        ballot: Ballot,
-        /// Which epoch.
-        epoch: Epoch,
-    },
+    Demote { ballot: Ballot, epoch: Epoch },
 }
 
 /// Answer to an [`Order`].
@@ -81,91 +66,82 @@ pub enum Answer {
     Frozen(Box<FrozenAnswer>),
     /// To `Demote`: durable when it is sent.
     Vacated {
-        /// Which epoch.
         epoch: Epoch,
         /// The final position, where it is known.
         position: Option<Position>,
     },
-    /// The order was taken; its effect is seen in reports.
+    /// Later reports show the order's effect.
     Accepted,
-    /// The order was not taken.
     Refused {
-        /// Why, for people.
         reason: String,
     },
 }
 
-/// Why a frozen member cannot be appointed. On the wire it is its words.
+/// Why a frozen member cannot be promoted. It is serialized as its message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
-pub enum Unfit {
-    /// It still applies what it has received, and is fit when that is done.
+pub enum Ineligible {
+    /// It is still applying received transactions, and becomes eligible afterwards.
     Applies,
-    /// Its server is older than its system tables, and does without what they say of procedures, events and accounts: it is appointed
-    /// where, after a while, nobody else can be.
+    /// Its server is older than its system tables, and ignores their procedures, events and accounts. It is promoted only if no
+    /// other member becomes eligible in time.
     Older,
-    /// Something that does not pass by itself, in words.
+    /// Another reason, which does not resolve by itself.
     For(String),
 }
 
-/// What a frozen member holds.
+/// A member's reply to a freeze.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FrozenAnswer {
-    /// The promise.
     pub ballot: Ballot,
-    /// The promise.
+    /// The freeze covers all epochs up to this one.
     pub epoch: Epoch,
-    /// Received or executed, whichever is more; nothing more comes.
+    /// The received or the executed position, whichever is further. It no longer advances.
     pub position: Position,
-    /// What its transactions would carry.
+    /// The server UUID (MySQL) or server ID (MariaDB) that its GTIDs would have.
     pub origin: String,
-    /// Why it cannot be appointed; `None` when it can.
-    pub unfit: Option<Unfit>,
-    /// Whether that is all that it acknowledged: if not, the answer is not counted.
+    /// Why it cannot be promoted. `None` if it can.
+    pub unfit: Option<Ineligible>,
+    /// Whether `position` covers all that it acknowledged. If not, the answer is not counted.
     #[serde(default)]
-    pub memory: Memory,
-    /// MariaDB: the newest epoch of which it may hold anything. `None`: not known.
+    pub memory: AckedWrites,
+    /// MariaDB: the newest epoch from which it may have transactions. `None` if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub received: Option<Epoch>,
-    /// Whose data these are ([`crate::ClusterState::life`]); `None`: an older agent does not tell.
+    /// Its data incarnation ([`crate::ClusterState::life`]). `None` from an older agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<u64>,
-    /// [`crate::ClusterState::lives`] when it last replaced its data. `None` from an older agent.
+    /// The restore counter ([`crate::ClusterState::lives`]) when it last replaced its data. `None` from an older agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lives: Option<u64>,
-    /// A request for a lease, should it be appointed: (agent incarnation, request, supervisor nonce).
+    /// A lease request in case it is promoted: (agent incarnation, request, supervisor nonce).
     pub lease_request: Option<(u64, u64, Nonce)>,
 }
 
-// === impl Unfit ===
+const STILL_APPLYING: &str = "still applies what it has received";
+const OLDER_SERVER: &str = "its server is older than its system tables";
 
-const APPLIES: &str = "still applies what it has received";
-const OLDER: &str = "its server is older than its system tables";
-
-impl From<String> for Unfit {
-    fn from(words: String) -> Self {
-        match words.as_str() {
-            APPLIES => Self::Applies,
-            OLDER => Self::Older,
-            _ => Self::For(words),
+impl From<String> for Ineligible {
+    fn from(message: String) -> Self {
+        match message.as_str() {
+            STILL_APPLYING => Self::Applies,
+            OLDER_SERVER => Self::Older,
+            _ => Self::For(message),
         }
     }
 }
 
-impl From<Unfit> for String {
-    fn from(unfit: Unfit) -> Self {
-        match unfit {
-            Unfit::Applies => APPLIES.to_owned(),
-            Unfit::Older => OLDER.to_owned(),
-            Unfit::For(words) => words,
+impl From<Ineligible> for String {
+    fn from(reason: Ineligible) -> Self {
+        match reason {
+            Ineligible::Applies => STILL_APPLYING.to_owned(),
+            Ineligible::Older => OLDER_SERVER.to_owned(),
+            Ineligible::For(message) => message,
         }
     }
 }
-
-// === impl Order ===
 
 impl Order {
-    /// The ballot of the order.
     #[must_use]
     pub fn ballot(&self) -> Ballot {
         match self {

@@ -2,14 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Memory, Report};
+use super::{AckedWrites, Report};
 use crate::ids::{Epoch, MemberId, Nonce};
 use crate::position::Position;
 
 /// Report of a member, and the primary's request for a lease.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Renew {
-    /// Who.
     pub from: MemberId,
     /// Random, drawn at each start of the agent.
     pub incarnation: u64,
@@ -17,9 +16,8 @@ pub struct Renew {
     pub request: u64,
     /// The supervisor's incarnation; `None` while it is not connected.
     pub nonce: Option<Nonce>,
-    /// The epoch for which a lease is asked; `None` for a mere report.
+    /// The epoch for which a lease is requested. `None` for a report only.
     pub lease_for: Option<Epoch>,
-    /// What the member knows of itself.
     pub report: Report,
 }
 
@@ -31,23 +29,21 @@ pub enum RenewReply {
     Granted {
         /// The request that it answers.
         request: u64,
-        /// For which epoch.
         epoch: Epoch,
-        /// How long, ms.
         lease_ms: u64,
-        /// What the leader knows of the other members: for the sync set.
+        /// The other members' reports, which the primary needs to manage the sync set.
         peers: Vec<PeerSummary>,
         /// The primary is the only member, so its server need not be fenced when this lease expires.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         sole_voter: bool,
     },
-    /// The report was taken; no lease was asked.
+    /// The report was recorded, and no lease was requested.
     Noted {
         /// The request that it answers.
         request: u64,
         /// How long ago a majority confirmed the leader, ms; `None` when it is not known.
         quorum_age_ms: Option<u64>,
-        /// What the primary held by its last report: what a replica lacks is counted from it.
+        /// The primary's last reported position, from which a replica computes its lag.
         #[serde(default)]
         primary_holds: Option<Position>,
         /// The primary's [`Report::service_pending`].
@@ -64,41 +60,38 @@ pub enum RenewReply {
     Denied {
         /// The request that it answers.
         request: u64,
-        /// Why, for people.
         reason: String,
     },
 }
 
-/// What the leader tells the primary of a replica.
+/// The part of a replica's report that the leader forwards to the primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerSummary {
-    /// Which.
     pub member: MemberId,
     /// Age of its last report, ms.
     pub age_ms: u64,
-    /// The sync version by which its receiver is set up.
+    /// The sync set version for which its receiver is configured.
     pub sync_version: u64,
     /// Whether its receiver can acknowledge.
     pub acknowledges: bool,
     /// The epoch that it follows.
     pub followed: Epoch,
-    /// Its data must be copied anew: it asks to leave the sync set.
+    /// It needs a reclone, and asks to leave the sync set.
     pub wants_reclone: bool,
-    /// How much history it holds.
     #[serde(default)]
     pub position: Option<Position>,
-    /// Age of the newest transaction applied against the primary's, ms.
+    /// Its apply lag.
     #[serde(default)]
     pub lag_ms: Option<u64>,
     /// See [`Report::unapplied`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unapplied: Option<u64>,
-    /// Whether a transaction is on its way to it, of which a part has come.
+    /// Whether it is in the middle of receiving a transaction.
     #[serde(default)]
     pub receives: bool,
-    /// Whether it knows all that it acknowledged.
+    /// Whether it may have lost acknowledged writes in a reboot.
     #[serde(default)]
-    pub memory: Memory,
+    pub memory: AckedWrites,
     /// Whether some of its rows are known to be wrong.
     #[serde(default)]
     pub wrong: bool,

@@ -7,33 +7,31 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{Ballot, Epoch};
 use crate::position::Position;
 
-/// What a member knows of itself.
+/// The status that a member sends to the Raft leader.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Report {
-    /// Its server.
     pub server: ServerStatus,
-    /// What the server does.
     pub role: Role,
     /// The newest epoch that it followed or served.
     pub epoch: Epoch,
-    /// The newest epoch that it has vacated, for good.
+    /// The newest epoch from which it has permanently stepped down.
     pub vacated: Epoch,
-    /// Why it vacated, for people.
+    /// Why it stepped down.
     pub vacated_reason: String,
-    /// The freeze that it promised, if none lifted it.
+    /// The freeze in force, if any.
     pub frozen: Option<(Ballot, Epoch)>,
-    /// How much history it holds; may be some time old.
+    /// Its server's position, which may be stale.
     pub position: Option<Position>,
-    /// A replica's: what the primary held, by what a leader told it last. The next leader may never hear of that primary.
+    /// The primary's position as this replica last learned it from a leader. The next leader may get no report from that primary.
     #[serde(default)]
     pub primary_held: Option<Position>,
     /// A replica's stream from its primary.
     pub receiver: Option<Receiver>,
-    /// The sync version by which the receiver is set up, and whether it can acknowledge.
+    /// The sync set version for which the receiver is configured.
     pub sync_version: u64,
     /// Whether the receiver can acknowledge.
     pub acknowledges: bool,
-    /// Age of the newest transaction applied against the primary's, ms.
+    /// The apply lag.
     pub lag_ms: Option<u64>,
     /// Transactions of `position` that it has yet to apply (MySQL, MariaDB); `None`: not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -41,54 +39,54 @@ pub struct Report {
     /// Estimated time to apply what it has received, ms; `None`: not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub apply_ms: Option<u64>,
-    /// What its transactions carry (see `Primary::origin`).
+    /// The server UUID (MySQL) or server ID (MariaDB) in its GTIDs.
     pub origin: String,
-    /// Identity of the database: system identifier (PostgreSQL), empty else.
+    /// PostgreSQL's system identifier. Empty for other engines.
     pub system_id: String,
-    /// The version of its server, as that said last; empty: not known.
+    /// Its server's last reported version. Empty if unknown.
     #[serde(default)]
     pub version: String,
     /// The builds of its agent and supervisor. An older agent does not report them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub builds: Option<Box<crate::builds::Builds>>,
-    /// Why it cannot be appointed or is not healthy, in words; empty when all is well.
+    /// Why it is unhealthy or cannot be promoted. Empty if there is no problem.
     pub trouble: String,
     /// Why this primary cannot take a write. An older agent does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub write_obstacle: Option<crate::serving::WriteObstacle>,
-    /// Its data must be copied anew; it waits until it has left the sync set.
+    /// It needs a reclone, which waits until it has left the sync set.
     pub wants_reclone: bool,
-    /// What goes with these data and the primary never had, bytes (PostgreSQL) or transactions; `None`: not known, or nothing
-    /// is copied anew.
+    /// How much the reclone discards that the primary never had, in bytes (PostgreSQL) or transactions. `None` if unknown or
+    /// there is no reclone.
     #[serde(default)]
     pub discards: Option<u64>,
     /// Its data directory is empty.
     pub empty: bool,
-    /// How it came back last: `follow`, `rewind`, `reclone`; empty if it never left. Filled in outside the core.
+    /// How it last rejoined: `follow`, `rewind` or `reclone`. Empty if it never left. Filled in outside the core.
     #[serde(default)]
     pub rejoin: String,
-    /// The longest election time-out that its Raft runs with, ms; 0: an older agent does not tell. Filled in outside the core.
+    /// Its current maximum Raft election timeout. 0 from an older agent. Filled in outside the core.
     #[serde(default)]
     pub election_max_ms: u64,
-    /// Its wall clock when it told, Unix time in ms; 0: not known. Filled in outside the core; decides nothing.
+    /// The Unix time of the report, or 0 if unknown. Filled in outside the core, and used for no decision.
     #[serde(default)]
     pub wall_ms: u64,
-    /// How far that was ahead of the leader's, ms. Filled in by the leader, outside the core.
+    /// How far its clock was ahead of the leader's. Filled in by the leader, outside the core.
     #[serde(default)]
     pub clock_ahead_ms: i64,
-    /// What a person should mend though this member works, in words.
+    /// Problems that need an operator, although the member works.
     #[serde(default)]
     pub warnings: Vec<String>,
-    /// Whether it knows all that it acknowledged.
+    /// Whether it may have lost acknowledged writes in a reboot.
     #[serde(default)]
-    pub memory: Memory,
-    /// Whether its agent knows clusters that take each other's place.
+    pub memory: AckedWrites,
+    /// Whether its agent supports a handover to a standby cluster.
     #[serde(default)]
     pub hands_over: bool,
-    /// Whether its agent knows data that come to another major version ([`crate::state::Command::Upgrade`]).
+    /// Whether its agent supports major upgrades ([`crate::state::Command::Upgrade`]).
     #[serde(default)]
     pub upgrades: bool,
-    /// Whether its agent knows [`crate::Settings::max_backlog_ms`].
+    /// Whether its agent supports flow control ([`crate::Settings::max_backlog_ms`]).
     #[serde(default)]
     pub brakes: bool,
     /// Whether its agent knows [`crate::Settings::stall_tolerance_ms`], and takes its Raft timings from the cluster's settings.
@@ -114,42 +112,41 @@ pub struct Report {
     /// It is primary on Kubernetes and has not repointed the primary Service yet. Filled in outside the core.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub service_pending: bool,
-    /// How its data stand against the primary's. Filled in outside the core.
+    /// The result of comparing its tables with the primary's. Filled in outside the core.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verify: Option<Box<crate::verify::VerifyView>>,
-    /// Its certificate. Filled in outside the core.
+    /// Filled in outside the core.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<Box<crate::view::CertificateView>>,
-    /// Whose data it holds ([`crate::ClusterState::life`]); `None`: an older agent does not tell, and knows no restore in place.
+    /// Its data incarnation ([`crate::ClusterState::life`]). `None` from an older agent, which has no in-place restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<u64>,
-    /// The restore that it could not carry out ([`crate::state::Restoring::number`]).
+    /// The restore that failed on this member ([`crate::state::Restoring::number`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_restored: Option<u64>,
-    /// How its server stands with readers of changes; `None`: an older agent does not tell. Filled in outside the core.
+    /// Its CDC status. `None` from an older agent. Filled in outside the core.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub capture: Option<Box<crate::capture::Capture>>,
+    pub capture: Option<Box<crate::capture::ServerCdc>>,
 }
 
 /// The last moment at which the cluster is known to have taken writes. It is an age, so clocks need not agree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastWritable {
-    /// How long ago, ms.
     pub ago_ms: u64,
     /// The epoch in which this agent saw it as the primary; `None` if it learned it from the leader or from disk.
     pub observed_in: Option<Epoch>,
 }
 
-/// Whether a member knows all that it acknowledged ([`crate::settings::Acknowledge::Memory`]).
+/// Whether a member still has every write that it acknowledged ([`crate::settings::Acknowledge::Memory`]).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Memory {
-    /// An older agent does not tell: its server acknowledges only what is on its disk.
+pub enum AckedWrites {
+    /// Not reported by an older agent, whose server acknowledges only what is on disk.
     #[default]
     Untold,
-    /// It does.
+    /// All are intact.
     Whole,
-    /// Its machine has restarted, and what only that had in its memory is gone. This loss has a number of its own.
+    /// Its host rebooted, so writes that were only in memory are gone. The number identifies this loss.
     Lost(u64),
 }
 
@@ -164,28 +161,26 @@ pub enum ServerStatus {
     Stopped,
     /// A process that does not answer yet.
     Starting,
-    /// Answers.
+    /// The server responds.
     Running,
     /// A process that does not answer within the health budget.
     Unhealthy,
-    /// The data directory is being copied anew.
+    /// The data directory is being replaced by a clone.
     Recloning,
-    /// None: a witness.
+    /// A witness has no server.
     Witness,
 }
 
-/// What a server does.
+/// A server's replication role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Read-only, follows nobody.
+    /// Read-only and not replicating.
     #[default]
     Detached,
-    /// Stopped receiving, by a promise.
+    /// Has stopped replicating for a failover.
     Frozen,
-    /// Receives from the primary.
     Replica,
-    /// Is being promoted.
     Promoting,
     /// Writable.
     Primary,
@@ -198,14 +193,12 @@ pub enum Role {
 pub struct Receiver {
     /// Whether it is connected, as far as the server knows.
     pub connected: bool,
-    /// How long ago the last transaction or heartbeat came, ms.
+    /// The time since the last transaction or heartbeat arrived.
     pub silent_ms: u64,
-    /// Whether a transaction is on its way, of which a part has come.
+    /// Whether it is in the middle of receiving a transaction.
     #[serde(default)]
     pub receives: bool,
 }
-
-// === impl LastWritable ===
 
 impl LastWritable {
     /// The same moment, seen `elapsed` later.
@@ -214,20 +207,16 @@ impl LastWritable {
     }
 }
 
-// === impl Memory ===
-
-impl Memory {
-    /// Whether nothing that it acknowledged may be missing.
+impl AckedWrites {
+    /// Whether no acknowledged write can be missing.
     #[must_use]
-    pub fn is_whole(self) -> bool {
+    pub fn is_intact(self) -> bool {
         !matches!(self, Self::Lost(_))
     }
 }
 
-// === impl Role ===
-
 impl Role {
-    /// The word used in tables, metrics and JSON.
+    /// The name used in tables, metrics and JSON.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

@@ -12,18 +12,16 @@ use super::PositionError;
 #[serde(transparent)]
 pub struct Lsn(pub u64);
 
-/// A position on a timeline, with the way that this timeline came about.
+/// A position on a timeline, with that timeline's history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WalPosition {
     /// The timeline that `lsn` is on.
     pub timeline: u32,
-    /// The end of the WAL that is safely here.
+    /// The end of the locally durable WAL.
     pub lsn: Lsn,
     /// The ancestors of `timeline`, oldest first: (ancestor, the LSN at which its successor left it).
     pub ancestors: Vec<(u32, Lsn)>,
 }
-
-// === impl Lsn ===
 
 impl fmt::Display for Lsn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -42,11 +40,9 @@ impl FromStr for Lsn {
     }
 }
 
-// === impl WalPosition ===
-
 impl WalPosition {
-    /// Whether a server here has everything that one at `other` has: `other` lies on this timeline, or on an ancestor of
-    /// it not beyond the fork. A fork's number alone proves nothing: the histories must agree as well.
+    /// Whether `other` is at or before this position, on this timeline or on an ancestor up to the fork. Equal timeline numbers
+    /// are not enough: the histories must match too.
     #[must_use]
     pub fn contains(&self, other: &Self) -> bool {
         if other.lsn.0 == 0 {
@@ -61,10 +57,9 @@ impl WalPosition {
         }
     }
 
-    /// Whether `other` lies on a timeline that this history has left, and not on this history: however far this one goes on, it never
-    /// contains it.
+    /// Whether `other` is on an abandoned branch of an older timeline, so that this history can never contain it.
     #[must_use]
-    pub fn has_parted_from(&self, other: &Self) -> bool {
+    pub fn has_diverged_from(&self, other: &Self) -> bool {
         other.timeline < self.timeline && !self.contains(other)
     }
 
@@ -90,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn an_lsn_survives_writing_and_reading() {
+    fn lsn_round_trips_through_text() {
         assert_eq!("16/B374D848".parse::<Lsn>().map(|lsn| lsn.to_string()), Ok("16/B374D848".to_owned()));
         assert!("16B374D848".parse::<Lsn>().is_err());
     }
@@ -110,18 +105,18 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_beyond_a_fork_has_parted_and_what_may_be_newer_has_not() {
+    fn position_past_a_fork_has_diverged_but_a_newer_one_has_not() {
         let new = at(3, 50, &[(1, 30)]);
-        assert!(new.has_parted_from(&at(1, 31, &[])) && new.has_parted_from(&at(2, 40, &[(1, 30)])));
-        assert!(!new.has_parted_from(&at(1, 30, &[])));
-        assert!(!new.has_parted_from(&at(3, 51, &[(1, 30)])) && !new.has_parted_from(&at(4, 60, &[(1, 30), (3, 55)])));
+        assert!(new.has_diverged_from(&at(1, 31, &[])) && new.has_diverged_from(&at(2, 40, &[(1, 30)])));
+        assert!(!new.has_diverged_from(&at(1, 30, &[])));
+        assert!(!new.has_diverged_from(&at(3, 51, &[(1, 30)])) && !new.has_diverged_from(&at(4, 60, &[(1, 30), (3, 55)])));
     }
 
     #[test]
-    fn two_timelines_of_one_number_with_different_forks_contain_nothing_of_each_other() {
-        let ours = at(2, 50, &[(1, 30)]);
-        let theirs = at(2, 40, &[(1, 20)]);
-        assert!(!ours.contains(&theirs) && !theirs.contains(&ours));
-        assert!(!at(3, 90, &[(1, 30), (2, 60)]).contains(&theirs));
+    fn same_timeline_number_with_different_forks_is_not_contained() {
+        let left = at(2, 50, &[(1, 30)]);
+        let right = at(2, 40, &[(1, 20)]);
+        assert!(!left.contains(&right) && !right.contains(&left));
+        assert!(!at(3, 90, &[(1, 30), (2, 60)]).contains(&right));
     }
 }

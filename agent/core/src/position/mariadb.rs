@@ -17,37 +17,33 @@ pub struct MariadbGtids {
     newest: BTreeMap<(u32, u32), u64>,
 }
 
-// === impl MariadbGtids ===
-
 impl MariadbGtids {
-    /// Notes one GTID.
     pub fn insert(&mut self, domain: u32, server: u32, sequence: u64) {
         let newest = self.newest.entry((domain, server)).or_default();
         *newest = (*newest).max(sequence);
     }
 
-    /// The newest number that `server` wrote in `domain`; 0 where it wrote none.
+    /// The highest sequence number that `server` wrote in `domain`, or 0.
     #[must_use]
     pub fn newest_of(&self, domain: u32, server: u32) -> u64 {
         self.newest.get(&(domain, server)).copied().unwrap_or(0)
     }
 
-    /// Whether every transaction of `other` is here.
+    /// Whether this state includes every transaction of `other`.
     #[must_use]
     pub fn contains(&self, other: &Self) -> bool {
-        other.newest.iter().all(|(origin, sequence)| self.newest.get(origin).is_some_and(|mine| mine >= sequence))
+        other.newest.iter().all(|(origin, sequence)| self.newest.get(origin).is_some_and(|own| own >= sequence))
     }
 
-    /// Upper bound of the number of transactions of this state that `other` lacks: numbers run per domain, so they are
-    /// compared per domain first.
+    /// An upper bound on the transactions of this state that `other` lacks. Sequence numbers are compared per domain.
     #[must_use]
     pub fn count_missing_in(&self, other: &Self) -> u64 {
         if other.contains(self) {
             return 0;
         }
-        let (mine, theirs) = (self.per_domain(), other.per_domain());
-        let lacks = |(domain, newest): (&u32, &u64)| newest.saturating_sub(theirs.get(domain).copied().unwrap_or(0));
-        let missing = mine.iter().map(lacks).fold(0, u64::saturating_add);
+        let (own, others) = (self.per_domain(), other.per_domain());
+        let gap = |(domain, newest): (&u32, &u64)| newest.saturating_sub(others.get(domain).copied().unwrap_or(0));
+        let missing = own.iter().map(gap).fold(0, u64::saturating_add);
         missing.max(1)
     }
 
@@ -68,7 +64,7 @@ impl MariadbGtids {
         heads
     }
 
-    /// The newest GTID of each domain, as `gtid_slave_pos` and `MASTER_GTID_WAIT` want it.
+    /// The newest GTID of each domain, in the format of `gtid_slave_pos` and `MASTER_GTID_WAIT`.
     #[must_use]
     pub fn newest_per_domain(&self) -> String {
         let texts: Vec<String> =
@@ -83,12 +79,12 @@ impl MariadbGtids {
 
     /// See [`super::Position::without_errant`]; `origins` are server ids.
     #[must_use]
-    pub(super) fn without_errant(&self, floor: &Self, origins: &[String]) -> Self {
+    pub(super) fn without_errant(&self, baseline: &Self, origins: &[String]) -> Self {
         let mut kept = Self::default();
         for (&(domain, server), &sequence) in &self.newest {
             if origins.iter().any(|origin| *origin == server.to_string()) {
                 kept.insert(domain, server, sequence);
-            } else if let Some(known) = floor.newest.get(&(domain, server)) {
+            } else if let Some(known) = baseline.newest.get(&(domain, server)) {
                 kept.insert(domain, server, sequence.min(*known));
             }
         }
@@ -162,19 +158,19 @@ mod tests {
     }
 
     #[test]
-    fn equal_numbers_of_another_server_are_other_transactions() {
+    fn same_sequence_from_another_server_is_a_different_transaction() {
         assert!(!gtids("0-2-7").contains(&gtids("0-1-7")));
         assert!(gtids("0-1-7,0-2-9").contains(&gtids("0-1-7")));
     }
 
     #[test]
-    fn a_parted_history_counts_as_missing_even_at_a_lower_number() {
+    fn diverged_history_counts_as_missing_even_at_a_lower_sequence() {
         assert_eq!(gtids("0-1-8").count_missing_in(&gtids("0-1-7,0-2-9")), 1);
         assert_eq!(gtids("0-1-10").count_missing_in(&gtids("0-1-7")), 3);
     }
 
     #[test]
-    fn the_newest_of_each_domain_is_what_a_replica_waits_for() {
+    fn newest_per_domain_lists_the_highest_gtid_of_each_domain() {
         assert_eq!(gtids("0-1-7,0-2-9,1-1-4").newest_per_domain(), "0-2-9,1-1-4");
     }
 }

@@ -16,10 +16,8 @@ pub struct GtidSet {
     sources: BTreeMap<String, Vec<(u64, u64)>>,
 }
 
-/// MySQL gives no higher number.
+/// MySQL's highest transaction number.
 const GTID_MAX: u64 = i64::MAX.unsigned_abs();
-
-// === impl GtidSet ===
 
 impl GtidSet {
     /// Adds one GTID or interval.
@@ -31,20 +29,19 @@ impl GtidSet {
     }
 
     /// Each GTID, as its source and its number.
-    pub fn each(&self) -> impl Iterator<Item = (&str, u64)> {
+    pub fn gtids(&self) -> impl Iterator<Item = (&str, u64)> {
         self.sources.iter().flat_map(|(source, intervals)| {
             intervals.iter().flat_map(|(first, last)| *first..=*last).map(move |number| (source.as_str(), number))
         })
     }
 
-    /// Both sets together.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
         let mut all = self.clone();
         for (source, intervals) in &other.sources {
-            let mine = all.sources.entry(source.clone()).or_default();
-            mine.extend_from_slice(intervals);
-            normalise(mine);
+            let merged = all.sources.entry(source.clone()).or_default();
+            merged.extend_from_slice(intervals);
+            normalise(merged);
         }
         all
     }
@@ -75,7 +72,7 @@ impl GtidSet {
         left
     }
 
-    /// Number of GTIDs; `u64::MAX` stands for more. A sum that wrapped would call a set empty that is not.
+    /// The number of GTIDs. It saturates, because an overflow could make a set look empty.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.sources.values().flatten().map(|(first, last)| last - first + 1).fold(0, u64::saturating_add)
@@ -87,7 +84,7 @@ impl GtidSet {
         self.sources.contains_key(&source.to_ascii_lowercase())
     }
 
-    /// The GTIDs that the server `uuid` did not give, with whatever tag.
+    /// The set without the GTIDs of server `uuid`, tagged or not.
     #[must_use]
     pub fn without_server(&self, uuid: &str) -> Self {
         let others =
@@ -97,7 +94,7 @@ impl GtidSet {
 
     /// See [`super::Position::without_errant`]; `origins` are server UUIDs, tags do not matter.
     #[must_use]
-    pub(super) fn without_errant(&self, floor: &Self, origins: &[String]) -> Self {
+    pub(super) fn without_errant(&self, baseline: &Self, origins: &[String]) -> Self {
         let mut kept = Self::default();
         for (source, intervals) in &self.sources {
             let uuid = source.split(':').next().unwrap_or(source);
@@ -106,7 +103,7 @@ impl GtidSet {
                 continue;
             }
             let empty = Vec::new();
-            let errant = subtract(intervals, floor.sources.get(source).unwrap_or(&empty));
+            let errant = subtract(intervals, baseline.sources.get(source).unwrap_or(&empty));
             let known = subtract(intervals, &errant);
             if !known.is_empty() {
                 kept.sources.insert(source.clone(), known);
@@ -128,12 +125,12 @@ fn normalise(intervals: &mut Vec<(u64, u64)>) {
     });
 }
 
-/// `from` without `what`; both normalised.
-fn subtract(from: &[(u64, u64)], what: &[(u64, u64)]) -> Vec<(u64, u64)> {
+/// `from` without `removed`. Both must be normalised.
+fn subtract(from: &[(u64, u64)], removed: &[(u64, u64)]) -> Vec<(u64, u64)> {
     let mut left = Vec::new();
     for &(first, last) in from {
         let mut next = first;
-        for &(cut_first, cut_last) in what {
+        for &(cut_first, cut_last) in removed {
             if cut_last < next || cut_first > last {
                 continue;
             }
@@ -231,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_is_found_in_either_case() {
+    fn source_lookup_is_case_insensitive() {
         let set: GtidSet = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5".parse().unwrap();
         assert!(set.has_source("3E11FA47-71CA-11E1-9E33-C80AA9429562") && !set.has_source("3e11fa47"));
     }
@@ -249,34 +246,34 @@ mod tests {
     }
 
     #[test]
-    fn what_the_server_prints_with_line_feeds_is_read() {
+    fn parses_server_output_with_line_feeds() {
         assert_eq!(set(&format!("{A}:1-3,\n{B}:1")).count(), 4);
         assert_eq!(set("").count(), 0);
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn malformed_sets_are_rejected() {
         for text in ["x", A, &format!("{A}:0"), &format!("{A}:5-3"), &format!("{A}:-")] {
             assert!(text.parse::<GtidSet>().is_err(), "{text}");
         }
     }
 
     #[test]
-    fn an_errant_transaction_above_the_floor_is_left_out_and_one_of_an_origin_is_kept() {
-        let floor = set(&format!("{A}:1-5,{B}:1-2"));
-        let held = set(&format!("{A}:1-9,{B}:1-3"));
-        assert_eq!(held.without_errant(&floor, &[A.to_owned()]), set(&format!("{A}:1-9,{B}:1-2")));
+    fn without_errant_keeps_only_baseline_and_origin_transactions() {
+        let baseline = set(&format!("{A}:1-5,{B}:1-2"));
+        let executed = set(&format!("{A}:1-9,{B}:1-3"));
+        assert_eq!(executed.without_errant(&baseline, &[A.to_owned()]), set(&format!("{A}:1-9,{B}:1-2")));
     }
 
     #[test]
-    fn more_than_can_be_counted_is_not_nothing() {
-        let much = set(&format!("{A}:1-9223372036854775806:t:1-9223372036854775806:u:1-4"));
-        assert!(!set("").contains(&much));
+    fn count_saturates_instead_of_overflowing() {
+        let huge = set(&format!("{A}:1-9223372036854775806:t:1-9223372036854775806:u:1-4"));
+        assert!(!set("").contains(&huge));
         assert!(format!("{A}:1-18446744073709551615").parse::<GtidSet>().is_err());
     }
 
     #[test]
-    fn subtraction_cuts_holes() {
+    fn subtraction_splits_intervals() {
         assert_eq!(set(&format!("{A}:1-10")).minus(&set(&format!("{A}:3-4:8"))), set(&format!("{A}:1-2:5-7:9-10")));
     }
 }

@@ -3,69 +3,69 @@
 //! A session ends if `init_connect` fails, and replicas have a single privilege, so SQL that needs another locks them all out.
 //! Writes by `init_replica` would be errant transactions. So both may only set session variables.
 
-use super::bare;
+use super::strip_prefixes;
 
-const RUN: [&str; 3] = ["init_connect", "init_replica", "init_slave"];
+const INIT_SETTINGS: [&str; 3] = ["init_connect", "init_replica", "init_slave"];
 
-/// Functions of the servers' own that change nothing and need no right.
-const CALM: &str = "and case cast char_length coalesce concat concat_ws connection_id convert current_user database else \
+/// Built-in functions and keywords that change nothing and need no privilege.
+const SAFE_FUNCTIONS: &str = "and case cast char_length coalesce concat concat_ws connection_id convert current_user database else \
     find_in_set if ifnull in instr left length locate lower ltrim not now nullif or position regexp_replace replace right rtrim \
     select session_user substring substring_index then trim unix_timestamp upper user utc_timestamp uuid version when";
 
-/// Whether the setting is such SQL, in any spelling that the servers take.
-pub(super) fn is_run(name: &str) -> bool {
-    let name = bare(name);
-    name.len() > "init_".len() && RUN.iter().any(|run| run.starts_with(name))
+/// Whether the setting holds initialisation SQL, in any spelling that the servers accept.
+pub(super) fn is_init_sql(name: &str) -> bool {
+    let name = strip_prefixes(name);
+    name.len() > "init_".len() && INIT_SETTINGS.iter().any(|setting| setting.starts_with(name))
 }
 
-/// Whether it says no more than what its session is like, and nobody can fail in that.
+/// Whether `sql` only sets session state, which every account may do.
 #[must_use]
-pub fn only_sets(sql: &str) -> bool {
-    let Some(plain) = without_texts(sql) else { return false };
-    plain.split(';').map(str::trim).filter(|statement| !statement.is_empty()).all(sets)
+pub fn only_sets_session(sql: &str) -> bool {
+    let Some(masked) = mask_quoted(sql) else { return false };
+    masked.split(';').map(str::trim).filter(|statement| !statement.is_empty()).all(is_safe_set)
 }
 
-fn sets(statement: &str) -> bool {
-    let is_word = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '_' | '@' | '.' | '\'');
-    let words: Vec<&str> = statement.split(|letter: char| !is_word(letter)).filter(|word| !word.is_empty()).collect();
+fn is_safe_set(statement: &str) -> bool {
+    let is_word = |ch: char| ch.is_ascii_alphanumeric() || matches!(ch, '_' | '@' | '.' | '\'');
+    let words: Vec<&str> = statement.split(|ch: char| !is_word(ch)).filter(|word| !word.is_empty()).collect();
     let session = match words[..] {
-        ["set", "role", which, ..] => matches!(which, "all" | "default" | "none"),
+        ["set", "role", role, ..] => matches!(role, "all" | "default" | "none"),
         ["set", "default" | "password" | "resource", ..] => false,
         ["set", ..] => !words.contains(&"from"),
         _ => false,
     };
-    // What stands before a bracket is a function, or nothing.
-    let calm = |before: &str| {
+    // A word before a parenthesis is a function name.
+    let safe = |before: &str| {
         let before = before.trim_end();
-        let name = &before[before.rfind(|letter: char| !is_word(letter)).map_or(0, |end| end + 1)..];
-        name.is_empty() || CALM.split_whitespace().any(|calm| calm == name)
+        let name = &before[before.rfind(|ch: char| !is_word(ch)).map_or(0, |end| end + 1)..];
+        name.is_empty() || SAFE_FUNCTIONS.split_whitespace().any(|safe| safe == name)
     };
-    session && statement.match_indices('(').all(|(at, _)| calm(&statement[..at]))
+    session && statement.match_indices('(').all(|(at, _)| safe(&statement[..at]))
 }
 
-/// In small letters, each quoted text and name as one quotation mark; `None` where that cannot be told, or comments hide something.
-fn without_texts(sql: &str) -> Option<String> {
-    let mut plain = String::with_capacity(sql.len());
-    let mut letters = sql.chars();
-    while let Some(letter) = letters.next() {
-        match letter {
+/// Lowercases `sql` and replaces each quoted string or name with one quote. `None` for an unclosed quote or a comment.
+fn mask_quoted(sql: &str) -> Option<String> {
+    let mut masked = String::with_capacity(sql.len());
+    let mut chars = sql.chars();
+    while let Some(ch) = chars.next() {
+        match ch {
             '\'' | '"' | '`' => {
                 loop {
-                    match letters.next()? {
-                        '\\' if letter != '`' => {
-                            letters.next()?;
+                    match chars.next()? {
+                        '\\' if ch != '`' => {
+                            chars.next()?;
                         }
-                        end if end == letter => break,
+                        end if end == ch => break,
                         _ => {}
                     }
                 }
-                plain.push('\'');
+                masked.push('\'');
             }
-            // A letter of several bytes has no place outside of texts, and none before a bracket.
-            other => plain.push(if other.is_ascii() { other.to_ascii_lowercase() } else { '\'' }),
+            // Mask non-ASCII characters too, so that they are rejected before a parenthesis.
+            other => masked.push(if other.is_ascii() { other.to_ascii_lowercase() } else { '\'' }),
         }
     }
-    (!["--", "#", "/*"].iter().any(|comment| plain.contains(*comment))).then_some(plain)
+    (!["--", "#", "/*"].iter().any(|comment| masked.contains(*comment))).then_some(masked)
 }
 
 #[cfg(test)]
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_may_be_given_any_habits() {
+    fn session_settings_are_accepted() {
         for sql in [
             "",
             "SET NAMES utf8mb4",
@@ -85,12 +85,12 @@ mod tests {
             "SET ROLE ALL",
             "SET @note = 'it''s (not) from; me'",
         ] {
-            assert!(only_sets(sql), "{sql}");
+            assert!(only_sets_session(sql), "{sql}");
         }
     }
 
     #[test]
-    fn whatever_needs_a_right_or_writes_is_refused() {
+    fn sql_that_writes_or_needs_a_privilege_is_rejected() {
         for sql in [
             "INSERT INTO log.logins VALUES (USER(), NOW())",
             "SET NAMES utf8mb4; INSERT INTO log.logins VALUES (1)",
@@ -104,13 +104,13 @@ mod tests {
             "SET @a = 1 /*; INSERT */",
             "SET @a = 'open",
         ] {
-            assert!(!only_sets(sql), "{sql}");
+            assert!(!only_sets_session(sql), "{sql}");
         }
     }
 
     #[test]
-    fn the_settings_are_known_in_every_spelling() {
-        assert!(is_run("init_connect") && is_run("loose_init_con") && is_run("init_replica"));
-        assert!(!is_run("init_file") && !is_run("init_") && !is_run("innodb_io_capacity"));
+    fn init_settings_are_recognised_in_every_spelling() {
+        assert!(is_init_sql("init_connect") && is_init_sql("loose_init_con") && is_init_sql("init_replica"));
+        assert!(!is_init_sql("init_file") && !is_init_sql("init_") && !is_init_sql("innodb_io_capacity"));
     }
 }

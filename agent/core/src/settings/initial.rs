@@ -7,34 +7,31 @@ use serde::Deserialize;
 use super::{Acknowledge, DEFAULT_BACKLOG_MS, DEFAULT_STALL_TOLERANCE_MS, Settings, Written};
 use crate::ids::EngineKind;
 
-/// Settings of a cluster that is to be made. What a person has left out becomes what suits the engine best.
+/// The settings of a new cluster. Omitted ones get the engine's defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(from = "Written")]
-pub struct FirstSettings {
+pub struct InitialSettings {
     settings: Settings,
     acknowledge: Option<Acknowledge>,
     backlog_given: bool,
     timings_given: bool,
 }
 
-// === impl FirstSettings ===
-
-impl From<Written> for FirstSettings {
-    fn from(written: Written) -> Self {
-        let Written { stall_tolerance_ms, lease_ms, rpc_timeout_ms, stop_budget_ms, kill_budget_ms, health_budget_ms, .. } =
-            written;
+impl From<Written> for InitialSettings {
+    fn from(raw: Written) -> Self {
+        let Written { stall_tolerance_ms, lease_ms, rpc_timeout_ms, stop_budget_ms, kill_budget_ms, health_budget_ms, .. } = raw;
         let timings = [stall_tolerance_ms, lease_ms, rpc_timeout_ms, stop_budget_ms, kill_budget_ms, health_budget_ms];
         Self {
-            acknowledge: written.acknowledge,
+            acknowledge: raw.acknowledge,
             timings_given: timings.iter().any(Option::is_some),
-            backlog_given: written.max_backlog_ms.is_some(),
-            settings: written.into(),
+            backlog_given: raw.max_backlog_ms.is_some(),
+            settings: raw.into(),
         }
     }
 }
 
 /// All but `acknowledge`, which depends on the engine.
-impl Deref for FirstSettings {
+impl Deref for InitialSettings {
     type Target = Settings;
 
     fn deref(&self) -> &Settings {
@@ -42,10 +39,9 @@ impl Deref for FirstSettings {
     }
 }
 
-impl FirstSettings {
-    /// For a cluster of this engine.
+impl InitialSettings {
     #[must_use]
-    pub fn of(&self, engine: EngineKind) -> Settings {
+    pub fn for_engine(&self, engine: EngineKind) -> Settings {
         let acknowledge = self.acknowledge.unwrap_or_else(|| Acknowledge::best_for(engine));
         Settings { acknowledge, ..self.settings.clone() }
     }
@@ -54,7 +50,7 @@ impl FirstSettings {
     /// cluster never gets them by default.
     #[must_use]
     pub fn at_bootstrap(&self, engine: EngineKind) -> Settings {
-        let mut settings = self.of(engine);
+        let mut settings = self.for_engine(engine);
         if !self.backlog_given && engine != EngineKind::Postgres {
             settings.max_backlog_ms = DEFAULT_BACKLOG_MS;
         }
@@ -62,10 +58,8 @@ impl FirstSettings {
     }
 }
 
-// === impl Acknowledge ===
-
 impl Acknowledge {
-    /// What a new cluster has unless a person chooses. Clusters that were made before this could be chosen sync each event.
+    /// The default for a new cluster. Clusters that predate this setting sync each event to disk.
     #[must_use]
     pub fn best_for(engine: EngineKind) -> Self {
         match engine {
@@ -79,34 +73,34 @@ impl Acknowledge {
 mod tests {
     use super::*;
 
-    fn of(text: &str, engine: EngineKind) -> Settings {
-        serde_json::from_str::<FirstSettings>(text).expect("settings").at_bootstrap(engine)
+    fn bootstrap(text: &str, engine: EngineKind) -> Settings {
+        serde_json::from_str::<InitialSettings>(text).expect("settings").at_bootstrap(engine)
     }
 
     #[test]
-    fn a_new_cluster_acknowledges_from_memory_unless_a_person_says_disk() {
-        assert_eq!(of("{}", EngineKind::Mysql).acknowledge, Acknowledge::Memory);
-        assert_eq!(of(r#"{"acknowledge": "disk"}"#, EngineKind::Mariadb).acknowledge, Acknowledge::Disk);
-        assert_eq!(of(r#"{"lease_ms": 1000}"#, EngineKind::Postgres), Settings::fast());
+    fn new_cluster_acknowledges_from_memory_unless_disk_is_set() {
+        assert_eq!(bootstrap("{}", EngineKind::Mysql).acknowledge, Acknowledge::Memory);
+        assert_eq!(bootstrap(r#"{"acknowledge": "disk"}"#, EngineKind::Mariadb).acknowledge, Acknowledge::Disk);
+        assert_eq!(bootstrap(r#"{"lease_ms": 1000}"#, EngineKind::Postgres), Settings::fast());
     }
 
     #[test]
     fn only_a_new_cluster_gets_flow_control_by_default() {
-        assert_eq!(of("{}", EngineKind::Mariadb).max_backlog_ms, DEFAULT_BACKLOG_MS);
-        assert_eq!(of(r#"{"max_backlog_ms": 0}"#, EngineKind::Mysql).max_backlog_ms, 0);
+        assert_eq!(bootstrap("{}", EngineKind::Mariadb).max_backlog_ms, DEFAULT_BACKLOG_MS);
+        assert_eq!(bootstrap(r#"{"max_backlog_ms": 0}"#, EngineKind::Mysql).max_backlog_ms, 0);
         assert_eq!(serde_json::from_str::<Settings>("{}").expect("settings").max_backlog_ms, 0);
     }
 
     #[test]
     fn only_a_new_cluster_without_timings_of_its_own_gets_a_stall_tolerance() {
-        assert_eq!(of("{}", EngineKind::Postgres).stall_tolerance_ms, 5000);
-        assert_eq!(of(r#"{"stall_tolerance_ms": 0}"#, EngineKind::Postgres), Settings::default());
-        assert_eq!(of(r#"{"health_budget_ms": 1500}"#, EngineKind::Postgres), Settings::default());
+        assert_eq!(bootstrap("{}", EngineKind::Postgres).stall_tolerance_ms, 5000);
+        assert_eq!(bootstrap(r#"{"stall_tolerance_ms": 0}"#, EngineKind::Postgres), Settings::default());
+        assert_eq!(bootstrap(r#"{"health_budget_ms": 1500}"#, EngineKind::Postgres), Settings::default());
         assert_eq!(serde_json::from_str::<Settings>("{}").expect("settings").stall_tolerance_ms, 0);
     }
 
     #[test]
-    fn a_cluster_that_exists_keeps_what_it_has() {
+    fn existing_cluster_keeps_acknowledging_from_disk() {
         assert_eq!(serde_json::from_str::<Settings>("{}").expect("settings").acknowledge, Acknowledge::Disk);
     }
 }

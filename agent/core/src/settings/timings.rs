@@ -50,10 +50,10 @@ impl Settings {
     }
 
     pub(super) fn check_tolerance(&self) -> Result<(), UnsafeSettings> {
-        let (value, least, most) = (self.stall_tolerance_ms, *TOLERANCES_MS.start(), *TOLERANCES_MS.end());
+        let (value, min, max) = (self.stall_tolerance_ms, *TOLERANCES_MS.start(), *TOLERANCES_MS.end());
         match value {
             0 => Ok(()),
-            _ if !TOLERANCES_MS.contains(&value) => Err(UnsafeSettings::ToleranceOutOfRange { value, least, most }),
+            _ if !TOLERANCES_MS.contains(&value) => Err(UnsafeSettings::ToleranceOutOfRange { value, min, max }),
             _ if self.lease() < self.quorum_timeout() => {
                 Err(UnsafeSettings::TooShort { name: "lease_ms", value: self.lease_ms, least: value + FENCING_MARGIN_MS })
             }
@@ -84,7 +84,7 @@ impl Settings {
         self.tolerance_plus(FENCING_MARGIN_MS).unwrap_or_else(|| self.lease())
     }
 
-    /// With a stall tolerance: how long the coordinator waits for a primary that nobody hears.
+    /// With a stall tolerance: how long the coordinator waits for a primary that no member can reach.
     pub(crate) fn silence_timeout(&self) -> Option<Duration> {
         self.tolerance_plus(RENEWAL_MARGIN_MS)
     }
@@ -112,7 +112,6 @@ impl Settings {
         if self.tolerates_stalls() { 1000 } else { (self.lease_ms / 6).max(100) }
     }
 
-    /// The lease.
     #[must_use]
     pub fn lease(&self) -> Duration {
         Duration::from_millis(self.lease_ms)
@@ -148,15 +147,15 @@ impl Settings {
         Duration::from_millis(self.rpc_timeout_ms)
     }
 
-    /// A primary that was silent for this long is looked at: two renewals missed.
+    /// A primary is suspected after this long without a renewal, which is two missed renewals.
     #[must_use]
-    pub fn silence(&self) -> Duration {
+    pub fn suspect_after(&self) -> Duration {
         self.renew_interval() * 2
     }
 
-    /// The same, if its replicas have lost their streams too: one renewal missed, however slow it may have been.
+    /// The same if its replication connections were closed too: one missed renewal, plus the longest time that it can take.
     #[must_use]
-    pub fn silence_of_deserted(&self) -> Duration {
+    pub fn suspect_closed_after(&self) -> Duration {
         let rpc_timeout_ms = if self.tolerates_stalls() { CLASSIC_LEASE_MS / 10 } else { self.rpc_timeout_ms };
         self.renew_interval() + Duration::from_millis(rpc_timeout_ms)
     }

@@ -2,38 +2,36 @@
 //! reworded.
 
 use super::{
-    Applied, AppointReason, Appointment, ClusterState, Command, HistoryEntry, Outcome, Phase, Primary, Rejection, Switchover,
-    SyncChange, SyncMode,
+    Applied, ClusterState, Command, HistoryEntry, Outcome, Phase, Primary, PromotionDecision, PromotionReason, Rejection,
+    Switchover, SyncChange, SyncMode,
 };
 use crate::ids::{EngineKind, Epoch, MemberId};
 use crate::position::Position;
 use crate::settings::{Durability, Settings};
 
-type Verdict = Result<Applied, Rejection>;
+type ApplyResult = Result<Applied, Rejection>;
 
-/// So many timelines may be made by a server outside that was given up. Replicas ask for each of them.
-const APART: u32 = 10;
-
-// === impl ClusterState ===
+/// Timeline IDs reserved for an external primary that was declared lost. Replicas request each skipped timeline.
+const TIMELINE_GAP: u32 = 10;
 
 impl ClusterState {
     /// Applies one committed command.
     pub fn apply(&mut self, command: Command) -> Applied {
         let before = (self.epoch, self.sync.version);
-        let applied = self.decide(command).unwrap_or_else(Applied::Rejected);
+        let applied = self.try_apply(command).unwrap_or_else(Applied::Rejected);
         invariant!(self.epoch >= before.0, "epoch went back from {} to {}", before.0, self.epoch);
         invariant!(self.sync.version >= before.1, "sync version went back");
         invariant!(self.primary.as_ref().is_none_or(|primary| primary.epoch == self.epoch), "primary of an older epoch");
         applied
     }
 
-    fn decide(&mut self, command: Command) -> Verdict {
+    fn try_apply(&mut self, command: Command) -> ApplyResult {
         if let Command::Create { created, settings, members } = command {
             return self.create(created, settings, members);
         }
         if let Command::CreateStandby { created, settings, members } = command {
             self.create(created, settings, members)?;
-            return Ok(self.stand_by());
+            return Ok(self.init_standby());
         }
         if self.created.is_none() {
             return Err(Rejection::NotCreated);
@@ -41,8 +39,8 @@ impl ClusterState {
         self.check_not_stopped(&command)?;
         match command {
             Command::Create { .. } | Command::CreateStandby { .. } => Err(Rejection::AlreadyCreated),
-            Command::Appoint(appointment) => self.appoint(appointment),
-            Command::Serving { member, epoch, phases_ms } => self.serving(member, epoch, phases_ms),
+            Command::Appoint(decision) => self.promote(decision),
+            Command::Serving { member, epoch, phases_ms } => self.mark_serving(member, epoch, phases_ms),
             Command::CorrectLoss { epoch, lost } => Ok(self.correct_loss(epoch, lost)),
             Command::Vacate { member, epoch, reason, position } => {
                 self.check_primary(member, epoch)?;
@@ -69,11 +67,11 @@ impl ClusterState {
             }
             Command::Settle { epoch } => {
                 self.check_epoch(epoch)?;
-                Ok(self.settle())
+                Ok(self.confirm_cutover())
             }
             Command::EndSwitchover { id, why, at_ms } => Ok(self.end_switchover(id, why, at_ms)),
             Command::AddMember { id, info, directory } => self.add_member(id, info, directory),
-            Command::GoOnAlone { member } => self.go_on_alone(member),
+            Command::GoOnAlone { member } => self.recover_quorum(member),
             Command::Restore { member, epoch, back, why } => self.restore(member, epoch, back, why),
             Command::Upgrade { member, epoch, back, why, limit_s } => self.upgrade(member, epoch, back, why, limit_s),
             Command::EndRestore { number } => Ok(self.end_restore(number)),
@@ -84,15 +82,15 @@ impl ClusterState {
 
     fn create(
         &mut self,
-        created: super::Created,
+        created: super::ClusterIdentity,
         settings: Settings,
         members: std::collections::BTreeMap<MemberId, super::MemberInfo>,
-    ) -> Verdict {
+    ) -> ApplyResult {
         if self.created.is_some() {
             return Err(Rejection::AlreadyCreated);
         }
         settings.check().map_err(|error| Rejection::UnsafeSettings(error.to_string()))?;
-        let mode = mode_of(&settings);
+        let mode = initial_mode(&settings);
         *self = Self { created: Some(created), settings, members, ..Self::default() };
         self.highest_id = self.highest_id();
         self.sync.mode = mode;
@@ -120,21 +118,21 @@ impl ClusterState {
         }
     }
 
-    fn appoint(&mut self, new: Appointment) -> Verdict {
+    fn promote(&mut self, new: PromotionDecision) -> ApplyResult {
         self.check_epoch(new.epoch)?;
         self.check_sync_version(new.sync_version)?;
-        if new.member.is_outside() {
-            return self.return_outside(new);
+        if new.member.is_source() {
+            return self.reinstate_source(new);
         }
-        self.check_take_over(&new)?;
+        self.check_cutover(&new)?;
         if self.members.get(&new.member).is_none_or(|info| info.witness) {
             return Err(Rejection::NoSuchMember(new.member));
         }
-        let begins = self.begins_life(&new)?;
+        let incarnation = self.next_incarnation(&new)?;
         if let Some(floor) = &self.sync.floor
             && self.sync.mode != SyncMode::Async
             && !new.forced
-            && begins.is_none()
+            && incarnation.is_none()
             && !new.floor.contains(floor)
         {
             return Err(Rejection::BelowFloor(floor.to_string()));
@@ -147,21 +145,21 @@ impl ClusterState {
         let mut members = new.answered;
         members.remove(&new.member);
         let alone = members.is_empty();
-        // A member that returns to its old address may be acknowledged by receivers that never left it.
-        let returns = !self.ever_primary.insert(new.member);
-        if alone || returns {
-            members = self.databases().map(|(id, _)| id).filter(|id| *id != new.member && !self.is_given_up(*id)).collect();
+        // A former primary may get acknowledgements from receivers that still point at its address.
+        let was_primary = !self.ever_primary.insert(new.member);
+        if alone || was_primary {
+            members = self.databases().map(|(id, _)| id).filter(|id| *id != new.member && !self.is_declared_lost(*id)).collect();
         }
-        self.take_system(new.system_id, begins)?;
+        self.record_system_id(new.system_id, incarnation)?;
         self.epoch = self.epoch.next();
-        self.live(new.member, begins);
-        if let Some(held) = new.floor.timeline() {
-            // Whoever manages one that is given up may go on, and make timelines of its own.
-            let apart = if new.forced && former.is_some_and(MemberId::is_outside) { APART } else { 0 };
-            self.know_timeline(held.saturating_add(1 + apart));
+        self.start_incarnation(new.member, incarnation);
+        if let Some(timeline) = new.floor.timeline() {
+            // A source that was declared lost may keep running and create its own timelines.
+            let gap = if new.forced && former.is_some_and(MemberId::is_source) { TIMELINE_GAP } else { 0 };
+            self.record_timeline(timeline.saturating_add(1 + gap));
         }
         if self.engine() == Some(EngineKind::Mariadb) && former.is_some_and(|former| former != new.member) {
-            self.beginnings.note(self.epoch, new.floor.clone());
+            self.beginnings.record(self.epoch, new.floor.clone());
         }
         self.primary = Some(Primary {
             member: new.member,
@@ -177,13 +175,13 @@ impl ClusterState {
         self.sync.members = members;
         self.sync.floor = Some(new.floor);
         if self.sync.mode == SyncMode::Outside {
-            self.sync.mode = mode_of(&self.settings);
+            self.sync.mode = initial_mode(&self.settings);
         }
-        if former.is_none_or(MemberId::is_outside) && self.sync.mode != SyncMode::Async {
+        if former.is_none_or(MemberId::is_source) && self.sync.mode != SyncMode::Async {
             self.sync.required_acks = self.wanted_acks();
         }
-        self.end_history(Outcome::Failed);
-        self.remember(HistoryEntry {
+        self.record_outcome(Outcome::Failed);
+        self.push_history(HistoryEntry {
             epoch: self.epoch,
             member: new.member,
             former,
@@ -198,39 +196,44 @@ impl ClusterState {
         Ok(Applied::Changed)
     }
 
-    /// The newest epoch's primary is on this timeline: the next ones get higher numbers.
-    fn know_timeline(&mut self, timeline: u32) {
+    /// Records the current primary's timeline, so that later epochs get higher IDs.
+    fn record_timeline(&mut self, timeline: u32) {
         self.timeline_base = self.timeline_base.max(i64::from(timeline).checked_sub_unsigned(self.epoch.0));
     }
 
-    fn newest_appointment_mut(&mut self) -> Option<&mut HistoryEntry> {
+    fn last_promotion_mut(&mut self) -> Option<&mut HistoryEntry> {
         self.history.iter_mut().rfind(|entry| entry.outcome != Outcome::GivenUp)
     }
 
-    pub(super) fn end_history(&mut self, outcome: Outcome) {
-        if let Some(entry) = self.newest_appointment_mut().filter(|entry| entry.outcome == Outcome::Pending) {
+    pub(super) fn record_outcome(&mut self, outcome: Outcome) {
+        if let Some(entry) = self.last_promotion_mut().filter(|entry| entry.outcome == Outcome::Pending) {
             entry.outcome = outcome;
         }
     }
 
-    fn serving(&mut self, member: MemberId, epoch: Epoch, phases_ms: std::collections::BTreeMap<String, f64>) -> Verdict {
+    fn mark_serving(
+        &mut self,
+        member: MemberId,
+        epoch: Epoch,
+        phases_ms: std::collections::BTreeMap<String, f64>,
+    ) -> ApplyResult {
         self.check_primary(member, epoch)?;
         match self.primary.as_mut().map(|primary| &mut primary.phase) {
             Some(phase @ Phase::Appointed) => *phase = Phase::Serving,
-            Some(Phase::Serving) => return Ok(self.later_phases(epoch, phases_ms)),
+            Some(Phase::Serving) => return Ok(self.add_late_phases(epoch, phases_ms)),
             _ => return Err(Rejection::Vacated(epoch)),
         }
-        if let Some(entry) = self.newest_appointment_mut() {
+        if let Some(entry) = self.last_promotion_mut() {
             entry.phases_ms.extend(phases_ms);
         }
-        self.end_history(Outcome::Served);
+        self.record_outcome(Outcome::Served);
         self.switchover = None;
         Ok(Applied::Changed)
     }
 
-    /// Phases that end after the first report, such as the publication: each is noted once.
-    fn later_phases(&mut self, epoch: Epoch, phases_ms: std::collections::BTreeMap<String, f64>) -> Applied {
-        let Some(entry) = self.newest_appointment_mut().filter(|entry| entry.epoch == epoch) else { return Applied::Unchanged };
+    /// Records phases that end after the first report, such as `publish`. Each is recorded only once.
+    fn add_late_phases(&mut self, epoch: Epoch, phases_ms: std::collections::BTreeMap<String, f64>) -> Applied {
+        let Some(entry) = self.last_promotion_mut().filter(|entry| entry.epoch == epoch) else { return Applied::Unchanged };
         let before = entry.phases_ms.len();
         for (name, ms) in phases_ms {
             entry.phases_ms.entry(name).or_insert(ms);
@@ -239,13 +242,13 @@ impl ClusterState {
     }
 
     fn correct_loss(&mut self, epoch: Epoch, lost: u64) -> Applied {
-        match self.newest_appointment_mut().filter(|entry| entry.epoch == epoch && entry.lost < lost) {
+        match self.last_promotion_mut().filter(|entry| entry.epoch == epoch && entry.lost < lost) {
             Some(entry) => replace(&mut entry.lost, lost),
             None => Applied::Unchanged,
         }
     }
 
-    fn set_sync(&mut self, change: SyncChange) -> Verdict {
+    fn set_sync(&mut self, change: SyncChange) -> ApplyResult {
         self.check_primary(change.member, change.epoch)?;
         self.check_sync_version(change.version)?;
         if let Some(Phase::Vacated { .. }) = self.phase_of(change.epoch) {
@@ -256,8 +259,8 @@ impl ClusterState {
         self.sync.mode = change.mode;
         self.sync.members = change.members;
         self.sync.required_acks = change.required_acks;
-        if let Some(held) = change.floor.as_ref().and_then(Position::timeline) {
-            self.know_timeline(held);
+        if let Some(timeline) = change.floor.as_ref().and_then(Position::timeline) {
+            self.record_timeline(timeline);
         }
         if change.floor.is_some() {
             self.sync.floor = change.floor;
@@ -267,7 +270,7 @@ impl ClusterState {
     }
 
     fn check_sync_change(&self, change: &SyncChange) -> Result<(), Rejection> {
-        let unsafe_sync = |why: String| Err(Rejection::UnsafeSync(why));
+        let unsafe_sync = |reason: String| Err(Rejection::UnsafeSync(reason));
         for member in &change.members {
             if *member == change.member || self.members.get(member).is_none_or(|info| info.witness) {
                 return Err(Rejection::NoSuchMember(*member));
@@ -285,15 +288,15 @@ impl ClusterState {
                 _ => {}
             }
         }
-        // Where nobody was waited for yet, it takes nothing away.
-        let waited = self.sync.mode == SyncMode::Sync && self.sync.required_acks > 0;
-        if change.mode == SyncMode::Degraded && waited && self.settings.durability == Durability::Strict {
+        // Degrading weakens nothing if commits did not wait for a replica yet.
+        let commits_wait = self.sync.mode == SyncMode::Sync && self.sync.required_acks > 0;
+        if change.mode == SyncMode::Degraded && commits_wait && self.settings.durability == Durability::Strict {
             return unsafe_sync("durability is strict".to_owned());
         }
         Ok(())
     }
 
-    fn set_settings(&mut self, settings: Settings) -> Verdict {
+    fn set_settings(&mut self, settings: Settings) -> ApplyResult {
         settings.check().map_err(|error| Rejection::UnsafeSettings(error.to_string()))?;
         if let Some(primary) = &mut self.primary {
             primary.longest_lease_ms = primary.longest_lease_ms.max(settings.lease_ms);
@@ -301,9 +304,9 @@ impl ClusterState {
         Ok(replace(&mut self.settings, settings))
     }
 
-    fn request_switchover(&mut self, epoch: Epoch, to: Option<MemberId>, allow_data_loss: bool, reason: String) -> Verdict {
+    fn request_switchover(&mut self, epoch: Epoch, to: Option<MemberId>, allow_data_loss: bool, reason: String) -> ApplyResult {
         self.check_epoch(epoch)?;
-        // By force it is asked for where nothing else goes on.
+        // A forced failover is a last resort, so a pending request does not block it.
         if !allow_data_loss && self.has_pending_request() {
             return Err(Rejection::SwitchoverPending);
         }
@@ -320,11 +323,11 @@ impl ClusterState {
     fn end_switchover(&mut self, id: u64, why: String, at_ms: u64) -> Applied {
         let Some(request) = self.switchover.take_if(|request| request.id == id) else { return Applied::Unchanged };
         if let Some(primary) = self.primary.as_ref().filter(|primary| primary.epoch == request.epoch) {
-            self.remember(HistoryEntry {
+            self.push_history(HistoryEntry {
                 epoch: primary.epoch,
                 member: primary.member,
                 former: Some(primary.member),
-                reason: AppointReason::Switchover,
+                reason: PromotionReason::Switchover,
                 at_ms,
                 outcome: Outcome::GivenUp,
                 phases_ms: std::collections::BTreeMap::new(),
@@ -337,8 +340,7 @@ impl ClusterState {
     }
 }
 
-/// What the settings wish for, at the beginning.
-fn mode_of(settings: &Settings) -> SyncMode {
+fn initial_mode(settings: &Settings) -> SyncMode {
     if settings.durability == Durability::Async { SyncMode::Async } else { SyncMode::Sync }
 }
 

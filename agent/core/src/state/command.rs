@@ -5,250 +5,210 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AppointReason, Created, HandedOver, MemberInfo, SyncMode};
+use super::{ClusterIdentity, HandedOver, MemberInfo, PromotionReason, SyncMode};
 use crate::ids::{Epoch, MemberId};
 use crate::position::Position;
 use crate::settings::Settings;
 
-/// A change of the replicated state. Each carries what it was decided on, and is refused if that has changed since.
+/// A change of the replicated state. Each command carries its preconditions, and is rejected if they no longer hold.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Command {
     /// The first command of a cluster.
     Create {
-        /// Its identity.
-        created: Created,
-        /// Its settings.
+        created: ClusterIdentity,
         settings: Settings,
-        /// Its first members.
         members: BTreeMap<MemberId, MemberInfo>,
     },
-    /// The first command of a cluster that stands by for a server outside. Agents that do not know it cannot take part.
+    /// The first command of a standby cluster. Older agents cannot apply it.
     CreateStandby {
-        /// Its identity.
-        created: Created,
-        /// Its settings.
+        created: ClusterIdentity,
         settings: Settings,
-        /// Its first members.
         members: BTreeMap<MemberId, MemberInfo>,
     },
-    /// Begins the next epoch.
-    Appoint(Appointment),
-    /// The appointed member is writable.
+    /// Promotes a member, which starts the next epoch.
+    Appoint(PromotionDecision),
+    /// The promoted member is writable.
     Serving {
-        /// Who.
         member: MemberId,
-        /// In which epoch.
         epoch: Epoch,
-        /// Milliseconds of each phase of the appointment.
+        /// The duration of each phase of the promotion.
         phases_ms: BTreeMap<String, f64>,
     },
-    /// The former primary came back with more than was thought lost.
+    /// Raises the recorded data loss, after the former primary returned with more than was estimated.
     CorrectLoss {
-        /// The epoch that began without it.
+        /// The epoch in which it was replaced.
         epoch: Epoch,
         /// What the former primary held beyond the new one, bytes (PostgreSQL) or transactions.
         lost: u64,
     },
-    /// The member's server is stopped or fenced, for good in this epoch.
+    /// The primary steps down: its server is stopped or fenced for the rest of this epoch.
     Vacate {
-        /// Who.
         member: MemberId,
-        /// Which epoch.
         epoch: Epoch,
-        /// Why, for people.
         reason: String,
-        /// The final position where it is known.
+        /// The final position, if known.
         position: Option<Position>,
     },
-    /// Changes the sync set.
     SetSync(SyncChange),
-    /// Changes the settings; what they wish for the sync set comes into force by `SetSync` only.
+    /// Changes the settings. Those that affect the sync set take effect only through `SetSync`.
     SetSettings {
-        /// The new settings.
         settings: Settings,
     },
     /// Switches automatic failover off or on.
     Pause {
-        /// Off.
         paused: bool,
     },
-    /// Stops or starts all servers. Agents that do not know it cannot take part.
+    /// Stops or starts all servers. Older agents cannot apply it.
     SetStopped {
-        /// Whether to stop them.
         stopped: bool,
     },
-    /// Asks for a switchover.
     RequestSwitchover {
-        /// In which epoch.
         epoch: Epoch,
-        /// To whom.
         to: Option<MemberId>,
         /// Accept the loss of acknowledged writes.
         allow_data_loss: bool,
-        /// Why, for people.
         reason: String,
     },
-    /// Asks that another cluster, which follows this one, may take the writes. Agents that do not know it cannot take part.
+    /// Requests a site switchover to a standby cluster. Older agents cannot apply it.
     RequestHandOver {
-        /// In which epoch.
         epoch: Epoch,
-        /// The identity of that cluster.
+        /// The id of the successor cluster.
         heir: String,
     },
-    /// That cluster may take them: nobody here does any more. Again where it has them already: what was said for the epoch before counts
-    /// no more.
+    /// Transfers write authority to the standby cluster. Repeating it starts a new epoch, which voids requests for the previous
+    /// one.
     HandOver {
         /// The epoch that ends.
         epoch: Epoch,
-        /// To whom, and what was written last.
         to: HandedOver,
-        /// Unix time, ms; for people.
+        /// Unix time, informational.
         at_ms: u64,
-        /// Milliseconds of the phases before it.
+        /// The duration of each preceding phase.
         phases_ms: BTreeMap<String, f64>,
     },
-    /// The cluster that has the writes of this one serves; or the one that was given up for lost is closed, and follows. Agents that do not
-    /// know it cannot take part.
+    /// Confirms a cutover: the successor cluster serves, or the site that was declared lost is fenced and replicating. Older
+    /// agents cannot apply it.
     Settle {
-        /// In which epoch.
         epoch: Epoch,
     },
     /// Ends a switchover without a new primary.
     EndSwitchover {
-        /// Which one.
         id: u64,
-        /// Why, for people.
         #[serde(default)]
         why: String,
-        /// Unix time, ms; for people.
+        /// Unix time, informational.
         #[serde(default)]
         at_ms: u64,
     },
-    /// Adds a member under an id that was never used, or replaces the description of one. A newcomer makes members of the
-    /// same name retire: it stands in for them.
+    /// Adds a member under an unused id, or updates an existing one. A new member replaces those with the same name, which retire.
     AddMember {
-        /// Its id.
         id: MemberId,
-        /// Its description.
         info: MemberInfo,
-        /// The Raft directory to which the id is bound, where the member is taken in.
+        /// The Raft directory to bind the id to, if the member is being admitted.
         #[serde(default)]
         directory: Option<u64>,
     },
-    /// All members but this one are lost for good, a majority among them: a person has said so, and nobody agreed on it.
+    /// Recovers from quorum loss: an operator has declared all other members permanently lost. No quorum agreed to it.
     GoOnAlone {
-        /// Who is left.
+        /// The surviving member.
         member: MemberId,
     },
-    /// The primary takes in data that lie ready beside its own: a backup, or what an earlier restore has kept. Agents that do not know it
-    /// cannot take part.
+    /// The primary swaps in a prepared data directory: a restored backup, or the pre-restore data. Older agents cannot apply it.
     Restore {
         /// The primary.
         member: MemberId,
-        /// In which epoch.
         epoch: Epoch,
-        /// What an earlier restore has kept.
+        /// Roll back to the pre-restore data.
         back: bool,
-        /// What it is, for people.
+        /// Describes the new data.
         why: String,
     },
-    /// The same with the primary's own data in another major version (PostgreSQL), or back from it. Agents that do not know it cannot take
-    /// part.
+    /// Like `Restore`, for a PostgreSQL major upgrade of the primary's own data, or its rollback. Older agents cannot apply it.
     Upgrade {
         /// The primary.
         member: MemberId,
-        /// In which epoch.
         epoch: Epoch,
-        /// To the data of before.
+        /// Roll back to the pre-upgrade data.
         back: bool,
-        /// What it is, for people.
+        /// Describes the new data.
         why: String,
-        /// It is called off after this, s.
+        /// The timeout after which the upgrade is cancelled.
         limit_s: u32,
     },
-    /// That is called off: the data are those that there were.
+    /// Cancels a restore or upgrade. The previous data stay current.
     EndRestore {
         /// See [`super::Restoring::number`].
         number: u64,
     },
     /// The member is to be removed once nothing depends on it.
     RetireMember {
-        /// Its id.
         id: MemberId,
     },
     /// Removes a member. Never changes the sync set while no primary serves.
     RemoveMember {
-        /// Its id.
         id: MemberId,
     },
 }
 
-/// What an appointment rests on.
+/// The decision to promote a member, with its evidence.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Appointment {
-    /// Whom.
+pub struct PromotionDecision {
     pub member: MemberId,
     /// The epoch that ends; the new one is the next.
     pub epoch: Epoch,
     /// The sync version that the evidence was gathered for.
     pub sync_version: u64,
-    /// The candidate's position: the new floor.
+    /// The candidate's position, which becomes the minimum promotion position.
     pub floor: Position,
-    /// What the candidate's transactions will carry.
+    /// The origin in the candidate's GTIDs.
     pub origin: String,
     /// Identity of the candidate's database.
     pub system_id: String,
     /// The replicas that answered the freeze and were counted, without the candidate.
     pub answered: BTreeSet<MemberId>,
-    /// Why.
-    pub reason: AppointReason,
-    /// The same in words, for people.
+    pub reason: PromotionReason,
+    /// Describes `reason` for operators.
     #[serde(default)]
     pub why: String,
-    /// See `HistoryEntry::in_vain`.
+    /// Consecutive early primary failures, see `HistoryEntry::in_vain`.
     #[serde(default)]
     pub in_vain: u32,
-    /// Unix time, ms; for people.
+    /// Unix time, informational.
     pub at_ms: u64,
-    /// Milliseconds of the phases before the appointment.
+    /// The duration of each phase before the promotion.
     pub phases_ms: BTreeMap<String, f64>,
     /// Estimate of what is lost, see `HistoryEntry::lost`.
     pub lost: u64,
-    /// Loss of data was accepted by a person: floor and mode are not checked.
+    /// An operator accepted data loss, so the minimum promotion position and the sync mode are not checked.
     pub forced: bool,
-    /// Whose data the candidate holds ([`super::ClusterState::life`]); `None`: the cluster's, as far as is known.
+    /// The candidate's data incarnation ([`super::ClusterState::life`]). `None`: assumed to be the cluster's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<u64>,
 }
 
-/// A change of the sync set, proposed by the member that serves.
+/// A change of the sync set, proposed by the primary.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SyncChange {
-    /// By whom.
     pub member: MemberId,
-    /// In which epoch.
     pub epoch: Epoch,
     /// The version that it replaces.
     pub version: u64,
-    /// The new mode.
     pub mode: SyncMode,
-    /// The new members.
     pub members: BTreeSet<MemberId>,
-    /// How many acknowledgements the server waits for, or waited for before it was released.
+    /// How many acknowledgements the server waits for, or waited for before it degraded.
     pub required_acks: u32,
-    /// The primary's position, read after the rule was in force; needed to enter `Sync`.
+    /// The new minimum promotion position: the primary's position after the change took effect. Required to enter `Sync`.
     pub floor: Option<Position>,
-    /// See [`super::SyncSet::recalled`].
+    /// The replica reboots that `floor` covers, see [`super::SyncSet::recalled`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub recalled: BTreeMap<MemberId, u64>,
 }
 
-/// What became of a command.
+/// The result of applying a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Applied {
-    /// It changed the state.
     Changed,
     /// It had been applied before; nothing changed.
     Unchanged,
@@ -260,60 +220,28 @@ pub enum Applied {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Rejection {
-    /// The cluster exists.
     #[error("the cluster already exists")]
     AlreadyCreated,
-    /// The cluster does not exist.
     #[error("the cluster was not created yet")]
     NotCreated,
-    /// Decided for another epoch.
     #[error("the command is for epoch {expected}, but the newest is {newest}")]
-    StaleEpoch {
-        /// The epoch of the command.
-        expected: Epoch,
-        /// The newest epoch.
-        newest: Epoch,
-    },
-    /// Decided for another sync set.
+    StaleEpoch { expected: Epoch, newest: Epoch },
     #[error("the command is for sync version {expected}, but the newest is {newest}")]
-    StaleSync {
-        /// The version of the command.
-        expected: u64,
-        /// The newest version.
-        newest: u64,
-    },
-    /// Not by the member that the epoch belongs to.
+    StaleSync { expected: u64, newest: u64 },
     #[error("{member} is not the primary of epoch {epoch}")]
-    NotPrimary {
-        /// Who asked.
-        member: MemberId,
-        /// Of which epoch.
-        epoch: Epoch,
-    },
-    /// The epoch was vacated.
+    NotPrimary { member: MemberId, epoch: Epoch },
     #[error("the primary of epoch {0} has stepped down")]
     Vacated(Epoch),
-    /// No such member, or one without a database.
     #[error("{0} is not a database member of this cluster")]
     NoSuchMember(MemberId),
-    /// The sync set would be unsafe.
     #[error("unsafe sync set: {0}")]
     UnsafeSync(String),
-    /// The settings are unsafe.
     #[error("{0}")]
     UnsafeSettings(String),
-    /// The candidate lacks the floor.
     #[error("the candidate has not reached the minimum promotion position {0}")]
     BelowFloor(String),
-    /// Another database.
     #[error("the candidate's database {found} is not this cluster's {expected}")]
-    ForeignDatabase {
-        /// The cluster's.
-        expected: String,
-        /// The candidate's.
-        found: String,
-    },
-    /// Another one is under way.
+    ForeignDatabase { expected: String, found: String },
     #[error("a switchover is under way")]
     SwitchoverPending,
     /// The command needs running servers.
@@ -322,20 +250,11 @@ pub enum Rejection {
     /// A member must leave the sync set, or stop being primary, before it is removed.
     #[error("{0} is primary or in the sync set")]
     InUse(MemberId),
-    /// Ids are never used twice.
     #[error("{id} is or was the id of another member: ids up to {highest} cannot be reused")]
-    SpentId {
-        /// The id.
-        id: MemberId,
-        /// The highest that was ever used.
-        highest: MemberId,
-    },
-    /// The id is bound to another Raft directory.
+    SpentId { id: MemberId, highest: MemberId },
     #[error("{0} is bound to another Raft directory: an empty one joins as a new member")]
     OtherDirectory(MemberId),
 }
-
-// === impl Command ===
 
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -344,8 +263,8 @@ impl fmt::Display for Command {
             Self::CreateStandby { created, members, .. } => {
                 write!(f, "create {} with {} members, as a standby cluster", created.name, members.len())
             }
-            Self::Appoint(appointment) => {
-                write!(f, "promote {} after {} ({:?})", appointment.member, appointment.epoch, appointment.reason)
+            Self::Appoint(decision) => {
+                write!(f, "promote {} after {} ({:?})", decision.member, decision.epoch, decision.reason)
             }
             Self::Serving { member, epoch, .. } => write!(f, "{member} serves {epoch}"),
             Self::CorrectLoss { epoch, lost } => write!(f, "{lost} were lost when {epoch} began"),
@@ -383,7 +302,7 @@ impl fmt::Display for Applied {
 }
 
 impl Applied {
-    /// Whether the state now is as the command wanted it.
+    /// Whether the command is in effect.
     #[must_use]
     pub fn is_done(&self) -> bool {
         !matches!(self, Self::Rejected(_))

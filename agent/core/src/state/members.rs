@@ -3,25 +3,23 @@
 use super::{Applied, ClusterState, MemberInfo, Phase, Rejection, SyncMode};
 use crate::ids::{Epoch, MemberId};
 
-/// So many epochs and ids may have been given by members that are lost.
-pub const LEFT_OUT: u64 = 16;
+/// Epochs and member ids to skip after quorum loss, because the lost members may have used them.
+pub const QUORUM_LOSS_GAP: u64 = 16;
 
-/// So many changes of the sync set: a flapping replica makes one after the other.
-const VERSIONS: u64 = 1_000_000;
+/// Sync set versions to skip after quorum loss. A flapping replica uses them up quickly.
+const SYNC_VERSION_GAP: u64 = 1_000_000;
 
-type Verdict = Result<Applied, Rejection>;
-
-// === impl ClusterState ===
+type ApplyResult = Result<Applied, Rejection>;
 
 impl ClusterState {
-    pub(super) fn add_member(&mut self, id: MemberId, info: MemberInfo, directory: Option<u64>) -> Verdict {
+    pub(super) fn add_member(&mut self, id: MemberId, info: MemberInfo, directory: Option<u64>) -> ApplyResult {
         let highest = self.highest_id();
         let known = self.members.get(&id);
         if known.is_none() && id <= highest {
             return Err(Rejection::SpentId { id, highest });
         }
-        if let (Some(bound), Some(asked)) = (self.directories.get(&id), directory)
-            && *bound != asked
+        if let (Some(bound), Some(requested)) = (self.directories.get(&id), directory)
+            && *bound != requested
         {
             return Err(Rejection::OtherDirectory(id));
         }
@@ -30,8 +28,8 @@ impl ClusterState {
             return Ok(Applied::Unchanged);
         }
         if known.is_none() {
-            let stands_for = self.members.iter().filter(|(_, other)| other.is_same_place(&info)).map(|(other, _)| *other);
-            self.retiring.extend(stands_for);
+            let replaced = self.members.iter().filter(|(_, other)| other.is_same_node(&info)).map(|(other, _)| *other);
+            self.retiring.extend(replaced);
             self.highest_id = id;
         }
         self.members.insert(id, info);
@@ -41,26 +39,26 @@ impl ClusterState {
         Ok(Applied::Changed)
     }
 
-    /// The others are to be removed, and whoever comes back with the directory of one of them is told so. They may have agreed on
-    /// epochs and members that nobody here knows: those numbers are left out, and no copy of theirs is waited for.
-    pub(super) fn go_on_alone(&mut self, member: MemberId) -> Verdict {
+    /// Retires all other members. One that returns with its old Raft directory is told that it was removed. They may have
+    /// committed epochs and member ids unknown here, so those numbers are skipped. Commits no longer wait for them.
+    pub(super) fn recover_quorum(&mut self, member: MemberId) -> ApplyResult {
         if !self.members.contains_key(&member) {
             return Err(Rejection::NoSuchMember(member));
         }
         if let Some(created) = &mut self.created {
             created.generation = created.generation.saturating_add(1);
         }
-        self.highest_id = MemberId(self.highest_id().0.saturating_add(LEFT_OUT));
+        self.highest_id = MemberId(self.highest_id().0.saturating_add(QUORUM_LOSS_GAP));
         self.retiring = self.members.keys().copied().filter(|id| *id != member).collect();
         self.directories.retain(|id, _| *id == member);
-        self.epoch = Epoch(self.epoch.0.saturating_add(LEFT_OUT));
+        self.epoch = Epoch(self.epoch.0.saturating_add(QUORUM_LOSS_GAP));
         if let Some(primary) = &mut self.primary {
             primary.epoch = self.epoch;
-            if !primary.member.is_outside() {
+            if !primary.member.is_source() {
                 primary.phase = Phase::Vacated { reason: "a majority of the members was lost".to_owned(), position: None };
             }
         }
-        self.sync.version += VERSIONS;
+        self.sync.version += SYNC_VERSION_GAP;
         if self.sync.mode == SyncMode::Sync {
             self.sync.mode = SyncMode::Degraded;
         }
@@ -71,13 +69,13 @@ impl ClusterState {
         Ok(Applied::Changed)
     }
 
-    /// Whether `id` was lost when another member went on alone.
+    /// Whether `id` was declared lost in a recovery from quorum loss.
     #[must_use]
-    pub fn is_given_up(&self, id: MemberId) -> bool {
+    pub fn is_declared_lost(&self, id: MemberId) -> bool {
         self.retiring.contains(&id) && !self.directories.contains_key(&id)
     }
 
-    pub(super) fn retire_member(&mut self, id: MemberId) -> Verdict {
+    pub(super) fn retire_member(&mut self, id: MemberId) -> ApplyResult {
         if !self.members.contains_key(&id) {
             return Err(Rejection::NoSuchMember(id));
         }
@@ -87,7 +85,7 @@ impl ClusterState {
         Ok(if self.retiring.insert(id) { Applied::Changed } else { Applied::Unchanged })
     }
 
-    pub(super) fn remove_member(&mut self, id: MemberId) -> Verdict {
+    pub(super) fn remove_member(&mut self, id: MemberId) -> ApplyResult {
         let primary = self.primary.as_ref().is_some_and(|primary| primary.member == id);
         if primary || self.sync.members.contains(&id) {
             return Err(Rejection::InUse(id));

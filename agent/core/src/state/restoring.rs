@@ -2,52 +2,50 @@
 //! incarnation (`life`), and members that hold another incarnation are recloned.
 //!
 //! ```text
-//!   Restore ──► the primary vacates its epoch ──► exchanges its directories ──► Appoint it again, with their number ──► a new life
-//!                 └ not in time, or refused ──► EndRestore ──► whoever holds all is appointed, as ever
+//!   Restore ──► the primary vacates its epoch ──► swaps its directories ──► Appoint it again ──► new incarnation
+//!                 └ timed out or refused ──► EndRestore ──► normal promotion of a member that has all the old data
 //! ```
 //!
 //! Positions alone cannot distinguish incarnations, because a restored MariaDB server reuses sequence numbers.
 
 use serde::{Deserialize, Serialize};
 
-use super::{Applied, Appointment, ClusterState, Phase, Rejection, SyncMode};
+use super::{Applied, ClusterState, Phase, PromotionDecision, Rejection, SyncMode};
 use crate::ids::{Epoch, MemberId};
 
-/// A restore in place that has not ended.
+/// An in-place restore in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restoring {
-    /// By whom: the primary. Until this has ended nobody else is appointed, unless a person accepts the loss.
+    /// The primary. No other member is promoted during the restore, unless an operator accepts data loss.
     pub member: MemberId,
-    /// The life whose data count then: a new one, or the one before.
+    /// The resulting data incarnation: a new one, or the previous one for a rollback.
     pub life: u64,
-    /// No other restore has this number.
+    /// The unique id of this restore.
     pub number: u64,
-    /// Back to the data that the last restore has replaced.
+    /// Whether this is a rollback to the pre-restore data.
     pub back: bool,
-    /// What they are, for people.
+    /// Describes the new data.
     pub why: String,
-    /// Set where they are of another major version, and so have another identity: it may take so long, s.
+    /// The timeout in seconds, if the new data have another major version and thus another system identifier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<u32>,
 }
 
-/// Data that a restore has replaced, and that are kept.
+/// The retained data that a restore replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Before {
-    /// By whom.
+pub struct PreRestoreData {
+    /// The member that has the data.
     pub member: MemberId,
-    /// Their life.
+    /// The data incarnation.
     pub life: u64,
 }
-
-// === impl ClusterState ===
 
 impl ClusterState {
     pub(super) fn restore(&mut self, member: MemberId, epoch: Epoch, back: bool, why: String) -> Result<Applied, Rejection> {
         if self.primary.as_ref().is_none_or(|primary| primary.member != member || primary.epoch != epoch) {
             return Err(Rejection::NotPrimary { member, epoch });
         }
-        // Restored data may never serve: the way back does not wait for that.
+        // Restored data may never start serving, so a rollback does not require that.
         if !back && self.phase_of(epoch) != Some(&Phase::Serving) {
             return Err(Rejection::Vacated(epoch));
         }
@@ -71,42 +69,42 @@ impl ClusterState {
         epoch: Epoch,
         back: bool,
         why: String,
-        limit_s: u32,
+        timeout_s: u32,
     ) -> Result<Applied, Rejection> {
         let applied = self.restore(member, epoch, back, why)?;
         if let Some(restoring) = &mut self.restoring {
-            restoring.upgrade = Some(limit_s);
+            restoring.upgrade = Some(timeout_s);
         }
         Ok(applied)
     }
 
-    /// The identity that the data had in this life.
-    fn system_of(&self, life: u64) -> &str {
-        self.systems.range(life..).next().map_or(self.system_id.as_str(), |(_, system_id)| system_id)
+    fn system_id_of(&self, incarnation: u64) -> &str {
+        self.systems.range(incarnation..).next().map_or(self.system_id.as_str(), |(_, system_id)| system_id)
     }
 
-    /// Whether the database of this identity that `member` has is the cluster's, was so in another version, or is about to be.
+    /// Whether `member`'s system identifier is the cluster's, was so in another major version, or is about to be.
     #[must_use]
-    pub fn knows_system(&self, member: MemberId, system_id: &str) -> bool {
+    pub fn accepts_system_id(&self, member: MemberId, system_id: &str) -> bool {
         let is_new =
             || self.restoring.as_ref().is_some_and(|restoring| restoring.member == member && restoring.upgrade.is_some());
         let known = [&self.system_id].into_iter().chain(self.systems.values()).any(|known| known == system_id);
         system_id.is_empty() || self.system_id.is_empty() || known || is_new()
     }
 
-    /// Whether the data of `life` are of another major version than those that count.
+    /// Whether `incarnation` has a different major version than the current data.
     #[must_use]
-    pub fn is_of_other_version(&self, life: u64) -> bool {
-        self.system_of(life) != self.system_id
+    pub fn is_of_other_version(&self, incarnation: u64) -> bool {
+        self.system_id_of(incarnation) != self.system_id
     }
 
-    /// An appointed member's database has this identity: the one that its life had, or a new one with data of another version. `begins`: the
-    /// life that begins with it.
-    pub(super) fn take_system(&mut self, found: String, begins: Option<u64>) -> Result<(), Rejection> {
-        let anew = |restoring: &Restoring| restoring.upgrade.is_some() && !restoring.back && Some(restoring.life) == begins;
-        let expected = self.system_of(begins.unwrap_or(self.life));
-        let fits = found.is_empty() || expected.is_empty() || found == expected;
-        if !fits && !self.restoring.as_ref().is_some_and(anew) {
+    /// Checks and records the promoted member's system identifier. It must match that of its incarnation, except in a major
+    /// upgrade. `incarnation` is set if this promotion starts one.
+    pub(super) fn record_system_id(&mut self, found: String, incarnation: Option<u64>) -> Result<(), Rejection> {
+        let is_upgrade =
+            |restoring: &Restoring| restoring.upgrade.is_some() && !restoring.back && Some(restoring.life) == incarnation;
+        let expected = self.system_id_of(incarnation.unwrap_or(self.life));
+        let is_match = found.is_empty() || expected.is_empty() || found == expected;
+        if !is_match && !self.restoring.as_ref().is_some_and(is_upgrade) {
             return Err(Rejection::ForeignDatabase { expected: expected.to_owned(), found });
         }
         if self.system_id.is_empty() {
@@ -123,31 +121,31 @@ impl ClusterState {
         if ended.is_some() { Applied::Changed } else { Applied::Unchanged }
     }
 
-    /// The life whose data count from this appointment on, if it is another one than now.
-    pub(super) fn begins_life(&self, new: &Appointment) -> Result<Option<u64>, Rejection> {
-        let life = new.life.unwrap_or(self.life);
+    /// The data incarnation that this promotion starts, if it differs from the current one.
+    pub(super) fn next_incarnation(&self, new: &PromotionDecision) -> Result<Option<u64>, Rejection> {
+        let incarnation = new.life.unwrap_or(self.life);
         match &self.restoring {
-            Some(restoring) if restoring.member == new.member && restoring.life == life => return Ok(Some(life)),
+            Some(restoring) if restoring.member == new.member && restoring.life == incarnation => return Ok(Some(incarnation)),
             Some(restoring) if !new.forced => {
                 return Err(Rejection::UnsafeSync(format!("{} is replacing its data", restoring.member)));
             }
             _ => {}
         }
-        match life == self.life {
+        match incarnation == self.life {
             true => Ok(None),
-            // Nobody else may be left: its data go on.
-            false if new.forced => Ok(Some(life)),
+            // This may be the only surviving member, so its data become current.
+            false if new.forced => Ok(Some(incarnation)),
             false => Err(Rejection::UnsafeSync(format!("{} holds another data incarnation of this cluster", new.member))),
         }
     }
 
-    /// The appointment is made. No replica is known to hold anything of a life that begins: nobody's acknowledgement counts yet.
-    pub(super) fn live(&mut self, member: MemberId, begins: Option<u64>) {
-        let restored = self.restoring.take().filter(|restoring| Some(restoring.life) == begins);
-        let Some(life) = begins else { return };
-        self.before = restored.is_some().then_some(Before { member, life: self.life });
+    /// Ends any restore on promotion. No replica is known to have data of a new incarnation, so no acknowledgement counts yet.
+    pub(super) fn start_incarnation(&mut self, member: MemberId, incarnation: Option<u64>) {
+        let restored = self.restoring.take().filter(|restoring| Some(restoring.life) == incarnation);
+        let Some(next) = incarnation else { return };
+        self.before = restored.is_some().then_some(PreRestoreData { member, life: self.life });
         self.rolled_back = restored.filter(|restoring| restoring.back).map_or(self.rolled_back, |rollback| rollback.number);
-        self.life = life;
+        self.life = next;
         if self.sync.mode == SyncMode::Sync {
             self.sync.mode = SyncMode::Degraded;
         }

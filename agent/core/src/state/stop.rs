@@ -1,9 +1,7 @@
 //! The state of a cluster between `regentctl stop` and its next primary.
 
-use super::{AppointReason, ClusterState, Command, HistoryEntry, Phase, Rejection};
+use super::{ClusterState, Command, HistoryEntry, Phase, PromotionReason, Rejection};
 use crate::Reason;
-
-// === impl ClusterState ===
 
 impl ClusterState {
     /// Whether the cluster was started after a stop, and has not selected a primary yet.
@@ -17,7 +15,7 @@ impl ClusterState {
         self.restoring.is_some() || self.switchover.as_ref().is_some_and(|pending| pending.epoch == self.epoch)
     }
 
-    /// A stopped cluster accepts no request that would lie in wait for its start.
+    /// Rejects requests that would stay pending until a stopped cluster is started.
     pub(super) fn check_not_stopped(&self, command: &Command) -> Result<(), Rejection> {
         let needs_servers = matches!(
             command,
@@ -30,12 +28,10 @@ impl ClusterState {
     }
 }
 
-// === impl HistoryEntry ===
-
 impl HistoryEntry {
     /// Whether `regentctl start` promoted the same primary again. That is not a failover.
     #[must_use]
     pub fn is_planned_start(&self) -> bool {
-        self.reason == AppointReason::Restart && Reason::ClusterStopped.is_in(&self.why)
+        self.reason == PromotionReason::Restart && Reason::ClusterStopped.is_in(&self.why)
     }
 }

@@ -7,258 +7,258 @@ mod range;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::{Budget, Key, Piece, Table, Tables, Until};
-pub use progress::{Place, Unproven};
-pub use query::{Ask, Told};
-use range::{Compared, Range};
+use super::{Budget, ChunkEnd, Key, Table, TableChunk, Tables};
+pub use progress::{PassCursor, UnverifiedTable};
+pub use query::{PassStep, StepResult};
+use range::{Comparison, Range};
 
-/// Rows of the first piece of a table.
-const ROWS: u64 = 1000;
-/// Most rows of a piece.
+/// Rows in the first chunk of a table.
+const INITIAL_ROWS: u64 = 1000;
+/// Maximum rows per chunk.
 const ROWS_MAX: u64 = 1 << 20;
-/// The rows of a piece should be read within about this: in less, and the next one is larger; in more than three times that, smaller.
-const AIM: Duration = Duration::from_millis(25);
-/// After something that could not be done: at first, and at most.
-const AGAIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// Attempts at a table that the server says it cannot compare.
-const ATTEMPTS: u32 = 3;
-/// Pieces that are spent on rows among which somebody writes all the time: new ones may come faster than they are compared.
-const BUSY: u32 = 64;
+/// The next chunk grows after a read faster than this, and shrinks after one more than three times slower.
+const TARGET_READ_TIME: Duration = Duration::from_millis(25);
+/// The initial and the maximum delay after a failure.
+const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// Attempts before skipping a table that the server cannot compare.
+const MAX_ATTEMPTS: u32 = 3;
+/// Limits the chunks spent on a constantly written range, where rows may arrive faster than they are compared.
+const MAX_HOT_CHUNKS: u32 = 64;
 
-/// A walk through all tables.
+/// One comparison of all tables.
 #[derive(Debug)]
 pub struct Pass {
-    place: Place,
+    cursor: PassCursor,
     tables: VecDeque<Table>,
-    /// No table follows those.
-    last: bool,
-    most: u64,
-    /// Up to where rows did not hold still, and how many pieces were spent on them.
-    busy: Option<(Key, u32)>,
+    is_last_page: bool,
+    chunk_rows: u64,
+    /// The last key of a constantly changing range, and the number of chunks spent on it.
+    hot_range: Option<(Key, u32)>,
     range: Range,
     budget: Budget,
-    /// Nothing is asked before.
+    /// The earliest time of the next query.
     not_before: Duration,
     failures: u32,
     attempts: u32,
-    waits: String,
+    wait_reason: String,
     random: u64,
 }
 
-// === impl Pass ===
-
 impl Pass {
-    /// Goes on at `place`; `percent` of one processor is used. `seed`: any number.
+    /// Resumes at `cursor`, using `percent` of one CPU.
     #[must_use]
-    pub fn new(place: Place, percent: f64, seed: u64) -> Self {
+    pub fn new(cursor: PassCursor, percent: f64, seed: u64) -> Self {
         Self {
-            place,
+            cursor,
             tables: VecDeque::new(),
-            last: false,
-            most: ROWS,
-            busy: None,
+            is_last_page: false,
+            chunk_rows: INITIAL_ROWS,
+            hot_range: None,
             range: Range::default(),
             budget: Budget::new(percent),
             not_before: Duration::ZERO,
             failures: 0,
             attempts: 0,
-            waits: String::new(),
+            wait_reason: String::new(),
             random: seed,
         }
     }
 
-    /// How far it is.
     #[must_use]
-    pub fn place(&self) -> &Place {
-        &self.place
+    pub fn cursor(&self) -> &PassCursor {
+        &self.cursor
     }
 
-    /// Why it does not go on at the moment; empty else.
+    /// Why the pass is waiting, or empty.
     #[must_use]
-    pub fn waits(&self) -> &str {
-        &self.waits
+    pub fn wait_reason(&self) -> &str {
+        &self.wait_reason
     }
 
-    /// What to do now. `now` is any clock that never goes back.
-    pub fn next(&mut self, now: Duration) -> Ask {
+    /// Returns the next step. `now` is any monotonic clock.
+    pub fn next(&mut self, now: Duration) -> PassStep {
         let wait = self.not_before.saturating_sub(now);
         if wait > Duration::ZERO {
-            return Ask::Pause(wait);
+            return PassStep::Pause(wait);
         }
         let Some(table) = self.tables.front().cloned() else {
-            return if self.last { Ask::Done } else { Ask::Tables(self.place.finished.clone()) };
+            return if self.is_last_page { PassStep::Done } else { PassStep::Tables(self.cursor.finished.clone()) };
         };
-        if self.place.table.as_ref() != Some(&table) {
-            self.begin(table.clone());
+        if self.cursor.table.as_ref() != Some(&table) {
+            self.start_table(table.clone());
         }
-        // Before the primary is asked: the own look follows at once, for what is written in between is to be compared anew.
-        match self.range.next(&table, &self.place, self.busy.as_ref().map(|(fence, _)| fence), self.most) {
-            Ask::Primary { .. } | Ask::Own { .. } if self.budget.wait(now) > Duration::ZERO => Ask::Pause(self.budget.wait(now)),
-            ask => ask,
+        // Pause before reading the primary, so that the local read follows at once. A write between the two forces a retry.
+        match self.range.next(&table, &self.cursor, self.hot_range.as_ref().map(|(hot_end, _)| hot_end), self.chunk_rows) {
+            PassStep::Primary { .. } | PassStep::Own { .. } if self.budget.wait(now) > Duration::ZERO => {
+                PassStep::Pause(self.budget.wait(now))
+            }
+            step => step,
         }
     }
 
-    /// What became of it.
-    pub fn told(&mut self, now: Duration, told: Told) {
-        let told = match told {
-            Told::Tables(theirs, ours) if theirs.version != ours.version => Told::Not(format!(
+    /// Handles the result of the last step.
+    pub fn on_result(&mut self, now: Duration, result: StepResult) {
+        let result = match result {
+            StepResult::Tables(primary, local) if primary.version != local.version => StepResult::Not(format!(
                 "the primary runs {}, this server {}: the check waits until both run the same version",
-                theirs.version, ours.version
+                primary.version, local.version
             )),
-            told => told,
+            result => result,
         };
-        if !matches!(told, Told::Not(_) | Told::Cannot(_) | Told::Later(_)) {
-            (self.failures, self.waits) = (0, String::new());
+        if !matches!(result, StepResult::Not(_) | StepResult::Cannot(_) | StepResult::Later(_)) {
+            (self.failures, self.wait_reason) = (0, String::new());
         }
-        match told {
-            Told::Tables(theirs, ours) => self.take_tables(theirs, ours),
-            Told::Look(look) => {
-                if self.range.is_own() {
-                    self.budget.spent(now, look.took());
+        match result {
+            StepResult::Tables(primary, local) => self.merge_tables(primary, local),
+            StepResult::Look(read) => {
+                if self.range.reads_local() {
+                    self.budget.charge(now, read.took());
                 }
-                let compared = self.range.look(look);
-                self.compared(now, compared);
+                let comparison = self.range.on_read(read);
+                self.comparison(now, comparison);
             }
-            Told::Others(others) => self.range.others(others),
-            Told::Noted => {
-                self.place.differs.extend(self.place.table.as_ref().map(ToString::to_string));
-                self.finish();
+            StepResult::Others(others) => self.range.on_other_digests(others),
+            StepResult::Noted => {
+                self.cursor.differs.extend(self.cursor.table.as_ref().map(ToString::to_string));
+                self.finish_table();
             }
-            Told::TooLong if self.most > 1 => {
-                self.most = (self.most / 4).max(1);
+            StepResult::TooLong if self.chunk_rows > 1 => {
+                self.chunk_rows = (self.chunk_rows / 4).max(1);
                 self.range = Range::default();
             }
-            Told::TooLong => {
-                self.place.note("a row, or the table without a key, is too large to be compared in time");
-                self.finish();
+            StepResult::TooLong => {
+                self.cursor.mark_unverified("a row, or the table without a key, is too large to be compared in time");
+                self.finish_table();
             }
-            Told::Later(pause) => self.not_before = now + pause,
-            Told::Not(why) => {
-                let pause = AGAIN.0.saturating_mul(1 << self.failures.min(6)).min(AGAIN.1);
+            StepResult::Later(pause) => self.not_before = now + pause,
+            StepResult::Not(reason) => {
+                let pause = BACKOFF.0.saturating_mul(1 << self.failures.min(6)).min(BACKOFF.1);
                 self.failures += 1;
-                self.waits = why;
+                self.wait_reason = reason;
                 self.not_before = now + pause;
-                // What was seen is old by then.
+                // The earlier reads will be stale by then.
                 self.range = Range::default();
             }
-            Told::Cannot(why) => self.cannot(now, &why),
+            StepResult::Cannot(reason) => self.retry_or_skip(now, &reason),
         }
     }
 
-    fn begin(&mut self, table: Table) {
-        (self.place.table, self.place.after, self.place.end) = (Some(table), None, None);
-        (self.most, self.attempts, self.range, self.busy) = (ROWS, 0, Range::default(), None);
+    fn start_table(&mut self, table: Table) {
+        (self.cursor.table, self.cursor.after, self.cursor.end) = (Some(table), None, None);
+        (self.chunk_rows, self.attempts, self.range, self.hot_range) = (INITIAL_ROWS, 0, Range::default(), None);
     }
 
-    fn take_tables(&mut self, theirs: Tables, ours: Tables) {
-        // Whoever lists fewer than there are says nothing of those behind its last one.
-        let whole = |some: &Tables| some.tables.len() as u64 >= some.left;
-        let ends = [&theirs, &ours].into_iter().filter(|some| !whole(some)).filter_map(|some| some.tables.last().cloned());
+    fn merge_tables(&mut self, primary: Tables, local: Tables) {
+        // A partial list says nothing about the tables after its last entry.
+        let is_complete = |page: &Tables| page.tables.len() as u64 >= page.left;
+        let ends =
+            [&primary, &local].into_iter().filter(|page| !is_complete(page)).filter_map(|page| page.tables.last().cloned());
         let end = ends.min();
-        self.last = end.is_none();
-        self.place.left = theirs.left.max(ours.left);
-        let mut tables = theirs.tables;
-        tables.extend(ours.tables);
+        self.is_last_page = end.is_none();
+        self.cursor.left = primary.left.max(local.left);
+        let mut tables = primary.tables;
+        tables.extend(local.tables);
         tables.sort();
         tables.dedup();
         tables.retain(|table| end.as_ref().is_none_or(|end| table <= end));
         self.tables = tables.into();
     }
 
-    fn compared(&mut self, now: Duration, compared: Compared) {
-        match compared {
-            Compared::Open => {}
-            Compared::Begun { end } => self.place.end = self.place.end.take().or(end),
-            Compared::Equal { until, read } => {
-                if read < AIM {
-                    self.most = (self.most * 2).min(ROWS_MAX);
-                } else if read > AIM * 3 {
-                    self.most = (self.most / 2).max(1);
+    fn comparison(&mut self, now: Duration, on_comparison: Comparison) {
+        match on_comparison {
+            Comparison::Pending => {}
+            Comparison::Started { end } => self.cursor.end = self.cursor.end.take().or(end),
+            Comparison::Equal { until, read } => {
+                if read < TARGET_READ_TIME {
+                    self.chunk_rows = (self.chunk_rows * 2).min(ROWS_MAX);
+                } else if read > TARGET_READ_TIME * 3 {
+                    self.chunk_rows = (self.chunk_rows / 2).max(1);
                 }
-                self.busy.take_if(|(fence, _)| until.as_ref() == Some(&*fence));
-                self.go_on(until);
-                self.spend();
+                self.hot_range.take_if(|(hot_end, _)| until.as_ref() == Some(&*hot_end));
+                self.advance(until);
+                self.count_hot_chunk();
             }
-            // At random times: no habit of a writer's keeps step with them. At once the first time, for most likely somebody writes.
-            Compared::Again if self.range.is_suspect() => {
+            // Retry at random times, so that no periodic writer stays in step. The first retry is immediate, because a concurrent
+            // write is the likely cause.
+            Comparison::Retry if self.range.is_suspect() => {
                 self.not_before = now + Duration::from_millis(20 + random(&mut self.random) % 400);
             }
-            Compared::Again => {}
-            Compared::Unsteady { until } => {
-                self.unsteady(until);
-                self.spend();
+            Comparison::Retry => {}
+            Comparison::Unstable { until } => {
+                self.on_unstable(until);
+                self.count_hot_chunk();
             }
-            Compared::Unreadable => {
-                self.place.note("the primary cannot read it: its own copy is damaged");
-                self.finish();
+            Comparison::Unreadable => {
+                self.cursor.mark_unverified("the primary cannot read it: its own copy is damaged");
+                self.finish_table();
             }
         }
     }
 
-    /// The rows up to `until` are proven, or given up in this pass; `None`: all.
-    fn go_on(&mut self, until: Option<Key>) {
+    /// Moves past the rows up to `until`, which are verified or skipped. `None` finishes the table.
+    fn advance(&mut self, until: Option<Key>) {
         self.range = Range::default();
         match until {
-            Some(until) => self.place.after = Some(until),
-            None => self.finish(),
+            Some(until) => self.cursor.after = Some(until),
+            None => self.finish_table(),
         }
     }
 
-    /// It changes faster than it can be compared: fewer rows, down to one.
-    fn unsteady(&mut self, until: Option<Key>) {
+    /// Shrinks a chunk that changes faster than it can be compared, down to one row.
+    fn on_unstable(&mut self, until: Option<Key>) {
         self.range = Range::default();
-        let grows = self.place.after.is_some() && self.place.after == self.place.end;
-        match (&until, &self.place.end) {
-            // What was there when the table was begun is proven. The next pass sees the rest.
-            (None, _) if grows => self.finish(),
+        let past_end = self.cursor.after.is_some() && self.cursor.after == self.cursor.end;
+        match (&until, &self.cursor.end) {
+            // The rows that existed when the scan started are verified. The next pass covers the rest.
+            (None, _) if past_end => self.finish_table(),
             (None, None) => {
-                self.place.note("changes constantly, and has no key by which to split it into ranges");
-                self.finish();
+                self.cursor.mark_unverified("changes constantly, and has no key by which to split it into ranges");
+                self.finish_table();
             }
-            _ if self.most > 1 => {
-                self.most = (self.most / 2).max(1);
-                if self.busy.is_none() {
-                    self.busy = until.or_else(|| self.place.end.clone()).map(|fence| (fence, 0));
+            _ if self.chunk_rows > 1 => {
+                self.chunk_rows = (self.chunk_rows / 2).max(1);
+                if self.hot_range.is_none() {
+                    self.hot_range = until.or_else(|| self.cursor.end.clone()).map(|hot_end| (hot_end, 0));
                 }
             }
             _ => {
-                self.place.note("some rows change all the time");
-                self.go_on(until);
+                self.cursor.mark_unverified("some rows change all the time");
+                self.advance(until);
             }
         }
     }
 
-    /// A piece among rows that do not hold still is done: after so many, the rest of them waits for the next pass.
-    fn spend(&mut self) {
-        let Some((_, pieces)) = &mut self.busy else { return };
-        *pieces += 1;
-        if *pieces > BUSY
-            && let Some((fence, _)) = self.busy.take()
+    /// Counts a chunk of the hot range. Beyond the limit, the rest of that range waits for the next pass.
+    fn count_hot_chunk(&mut self) {
+        let Some((_, chunks)) = &mut self.hot_range else { return };
+        *chunks += 1;
+        if *chunks > MAX_HOT_CHUNKS
+            && let Some((hot_end, _)) = self.hot_range.take()
         {
-            self.place.note("some rows change all the time");
-            self.go_on(Some(fence));
+            self.cursor.mark_unverified("some rows change all the time");
+            self.advance(Some(hot_end));
         }
     }
 
-    fn cannot(&mut self, now: Duration, why: &str) {
+    fn retry_or_skip(&mut self, now: Duration, reason: &str) {
         self.attempts += 1;
         self.range = Range::default();
-        self.not_before = now + AGAIN.0;
-        if self.attempts >= ATTEMPTS {
-            self.place.note(why);
-            self.finish();
-        } else if self.attempts + 1 == ATTEMPTS {
-            // It may have been altered, and have another key.
-            (self.place.after, self.place.end) = (None, None);
+        self.not_before = now + BACKOFF.0;
+        if self.attempts >= MAX_ATTEMPTS {
+            self.cursor.mark_unverified(reason);
+            self.finish_table();
+        } else if self.attempts + 1 == MAX_ATTEMPTS {
+            // The table may have been altered and have a different key now.
+            (self.cursor.after, self.cursor.end) = (None, None);
         }
     }
 
-    fn finish(&mut self) {
-        (self.range, self.busy) = (Range::default(), None);
-        self.place.finished = self.tables.pop_front();
-        (self.place.table, self.place.after, self.place.end) = (None, None, None);
-        self.place.done += 1;
-        self.place.left = self.place.left.saturating_sub(1);
+    fn finish_table(&mut self) {
+        (self.range, self.hot_range) = (Range::default(), None);
+        self.cursor.finished = self.tables.pop_front();
+        (self.cursor.table, self.cursor.after, self.cursor.end) = (None, None, None);
+        self.cursor.done += 1;
+        self.cursor.left = self.cursor.left.saturating_sub(1);
     }
 }
 
@@ -270,8 +270,8 @@ pub(super) fn random(state: &mut u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-impl Piece {
-    fn of(table: &Table, after: Option<&Key>, until: Until) -> Self {
+impl TableChunk {
+    fn new(table: &Table, after: Option<&Key>, until: ChunkEnd) -> Self {
         Self { table: table.clone(), after: after.cloned(), until }
     }
 }

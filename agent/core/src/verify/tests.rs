@@ -8,28 +8,28 @@ use proptest::prelude::*;
 use super::*;
 use crate::ids::MemberId;
 
-const PERCENT: f64 = 2.0;
+const CPU_PERCENT: f64 = 2.0;
 
-/// One table, as the log of its writes makes it. `None`: deleted.
+/// One table, defined by its log of writes. A `None` value is a delete.
 struct Simulation {
     log: Vec<(u64, Option<u64>)>,
-    /// How much of it the replica has applied.
+    /// The number of log entries that the replica has applied.
     applied: usize,
-    /// How much of it the primary shows: a commit that waits for an acknowledgement is in the log only.
+    /// The number visible on the primary. A commit that waits for an acknowledgement is logged but not visible.
     visible: usize,
-    /// Rows that are wrong on the replica; a write of the row mends it.
+    /// Rows that are wrong on the replica. A write to the row repairs it.
     wrong: BTreeMap<u64, Option<u64>>,
     now: Duration,
-    /// What looks at the replica have taken.
-    worked: Duration,
+    /// The total time of reads on the replica.
+    read_time: Duration,
     random: u64,
     writes_per_s: u64,
     keys: u64,
 }
 
 #[derive(Debug, PartialEq)]
-enum End {
-    Proven,
+enum Outcome {
+    Verified,
     Differs,
 }
 
@@ -37,27 +37,27 @@ impl Simulation {
     fn new(seed: u64, keys: u64, writes_per_s: u64) -> Self {
         let log: Vec<_> = (0..keys).map(|key| (key, Some(0))).collect();
         let (applied, visible) = (log.len(), log.len());
-        let (now, worked) = (Duration::ZERO, Duration::ZERO);
-        Self { log, applied, visible, wrong: BTreeMap::new(), now, worked, random: seed, writes_per_s, keys }
+        let (now, read_time) = (Duration::ZERO, Duration::ZERO);
+        Self { log, applied, visible, wrong: BTreeMap::new(), now, read_time, random: seed, writes_per_s, keys }
     }
 
-    fn below(&mut self, limit: u64) -> u64 {
+    fn random_below(&mut self, limit: u64) -> u64 {
         pass::random(&mut self.random) % limit
     }
 
-    /// Time passes, and people write; some values go back and forth.
-    fn pass(&mut self, time: Duration) {
+    /// Advances time with random client writes. Some values change and change back.
+    fn advance(&mut self, time: Duration) {
         self.now += time;
         let expected = time.as_secs_f64() * self.writes_per_s as f64;
-        let writes = expected as usize + usize::from((self.below(1000) as f64) < expected.fract() * 1000.0);
+        let writes = expected as usize + usize::from((self.random_below(1000) as f64) < expected.fract() * 1000.0);
         for _ in 0..writes.min(2000) {
-            let key = self.below(self.keys + self.keys / 10 + 1);
-            let value = if self.below(10) == 0 { None } else { Some(self.below(2)) };
+            let key = self.random_below(self.keys + self.keys / 10 + 1);
+            let value = if self.random_below(10) == 0 { None } else { Some(self.random_below(2)) };
             self.log.push((key, value));
         }
-        let waiting = self.below(4) as usize;
+        let waiting = self.random_below(4) as usize;
         self.visible = self.visible.max(self.log.len().saturating_sub(waiting));
-        while self.applied < self.log.len() && self.below(20) != 0 {
+        while self.applied < self.log.len() && self.random_below(20) != 0 {
             self.apply();
         }
     }
@@ -68,10 +68,10 @@ impl Simulation {
         self.applied += 1;
     }
 
-    fn look(&mut self, piece: &Piece, own: bool) -> Look {
-        let upto = if own { self.applied } else { self.visible };
+    fn read_chunk(&mut self, chunk: &TableChunk, on_replica: bool) -> ChunkRead {
+        let upto = if on_replica { self.applied } else { self.visible };
         let mut rows: BTreeMap<u64, u64> = BTreeMap::new();
-        let wrong = if own { self.wrong.clone() } else { BTreeMap::new() };
+        let wrong = if on_replica { self.wrong.clone() } else { BTreeMap::new() };
         for (key, value) in self.log[..upto].iter().copied().chain(wrong) {
             match value {
                 Some(value) => rows.insert(key, value),
@@ -81,79 +81,79 @@ impl Simulation {
         let number = |key: &Key| key[0].parse::<u64>().expect("a number");
         let text = |key: u64| vec![key.to_string()];
         let last = rows.last_key_value().map(|(key, _)| text(*key));
-        rows.retain(|key, _| piece.after.as_ref().is_none_or(|after| *key > number(after)));
+        rows.retain(|key, _| chunk.after.as_ref().is_none_or(|after| *key > number(after)));
         let mut until = None;
-        match &piece.until {
-            Until::End => {}
-            Until::Key(end) => {
+        match &chunk.until {
+            ChunkEnd::End => {}
+            ChunkEnd::Key(end) => {
                 rows.retain(|key, _| *key <= number(end));
                 until = Some(end.clone());
             }
-            Until::Rows { most, end } => {
+            ChunkEnd::Rows { most: max_rows, end } => {
                 if let Some(end) = end {
                     rows.retain(|key, _| *key <= number(end));
                     until = Some(end.clone());
                 }
-                if rows.len() as u64 > *most {
-                    rows = rows.into_iter().take(*most as usize).collect();
+                if rows.len() as u64 > *max_rows {
+                    rows = rows.into_iter().take(*max_rows as usize).collect();
                     until = rows.last_key_value().map(|(key, _)| text(*key));
                 }
             }
         }
         let took = Duration::from_micros(200 + 5 * rows.len() as u64);
-        let seen = Seen::Rows { rows: rows.len() as u64, digest: format!("{rows:?}") };
-        self.pass(took);
+        let seen = ChunkDigest::Rows { rows: rows.len() as u64, digest: format!("{rows:?}") };
+        self.advance(took);
         let took = took.as_micros() as u64;
-        Look { seen, until, end: last, position: upto.to_string(), took_us: took, read_us: took, digest_version: 0 }
+        ChunkRead { seen, until, end: last, position: upto.to_string(), took_us: took, read_us: took, digest_version: 0 }
     }
 
-    fn answer(&mut self, ask: Ask) -> Option<Told> {
+    fn execute(&mut self, step: PassStep) -> Option<StepResult> {
         let table = Table { schema: "shop".to_owned(), name: "orders".to_owned(), ..Table::default() };
-        Some(match ask {
-            Ask::Tables(after) => {
+        Some(match step {
+            PassStep::Tables(after) => {
                 let tables = if after.is_none() { vec![table] } else { vec![] };
                 let tables = Tables { left: tables.len() as u64, tables, ..Tables::default() };
-                Told::Tables(tables.clone(), tables)
+                StepResult::Tables(tables.clone(), tables)
             }
-            Ask::Primary { piece, settled } => {
+            PassStep::Primary { piece, settled } => {
                 if settled {
                     self.visible = self.log.len();
                 }
-                Told::Look(self.look(&piece, false))
+                StepResult::Look(self.read_chunk(&piece, false))
             }
-            Ask::Own { piece, reach } => {
+            PassStep::Own { piece, reach } => {
                 let reach: usize = reach.parse().expect("a position");
                 while self.applied < reach {
                     self.apply();
                 }
-                let look = self.look(&piece, true);
-                self.worked += look.took();
-                Told::Look(look)
+                let read = self.read_chunk(&piece, true);
+                self.read_time += read.took();
+                StepResult::Look(read)
             }
-            Ask::Others { .. } => Told::Others(vec![]),
-            Ask::Pause(time) => {
-                self.pass(time);
+            PassStep::Others { .. } => StepResult::Others(vec![]),
+            PassStep::Pause(time) => {
+                self.advance(time);
                 return None;
             }
-            Ask::Differs { .. } | Ask::Done => unreachable!("the end"),
+            PassStep::Differs { .. } | PassStep::Done => unreachable!("the end"),
         })
     }
 
-    /// Plays a pass to its end.
-    fn play(&mut self, seed: u64) -> (End, Place) {
-        let mut pass = Pass::new(Place::default(), PERCENT, seed);
+    /// Runs a pass to completion.
+    fn run_pass(&mut self, seed: u64) -> (Outcome, PassCursor) {
+        let mut pass = Pass::new(PassCursor::default(), CPU_PERCENT, seed);
         for _ in 0..200_000 {
             match pass.next(self.now) {
-                Ask::Done => return (End::Proven, pass.place().clone()),
-                Ask::Differs { .. } => return (End::Differs, pass.place().clone()),
-                ask => {
-                    if let Some(told) = self.answer(ask) {
-                        pass.told(self.now, told);
+                PassStep::Done => return (Outcome::Verified, pass.cursor().clone()),
+                PassStep::Differs { .. } => return (Outcome::Differs, pass.cursor().clone()),
+                step => {
+                    if let Some(result) = self.execute(step) {
+                        pass.on_result(self.now, result);
                     }
                 }
             }
         }
-        panic!("the pass never ends: {:?}", pass.place());
+        panic!("the pass never ends: {:?}", pass.cursor());
     }
 }
 
@@ -161,12 +161,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_table_that_changes_all_the_time_gives_no_false_alarm(seed: u64, keys in 1_u64..3000, writes in 0_u64..300) {
+    fn constantly_changing_table_gives_no_false_mismatch(seed: u64, keys in 1_u64..3000, writes in 0_u64..300) {
         let mut world = Simulation::new(seed, keys, writes);
-        let (end, _) = world.play(seed);
-        prop_assert_eq!(end, End::Proven);
-        let duty = world.worked.as_secs_f64() / world.now.as_secs_f64();
-        prop_assert!(duty <= PERCENT / 100.0 + 0.001 || world.now < Duration::from_secs(1), "{duty}");
+        let (end, _) = world.run_pass(seed);
+        prop_assert_eq!(end, Outcome::Verified);
+        let duty = world.read_time.as_secs_f64() / world.now.as_secs_f64();
+        prop_assert!(duty <= CPU_PERCENT / 100.0 + 0.001 || world.now < Duration::from_secs(1), "{duty}");
     }
 
     #[test]
@@ -175,76 +175,81 @@ proptest! {
         let (key, value) = match kind {
             0 => (at % keys, Some(7)),
             1 => (at % keys, None),
-            // One too many, behind the last.
+            // An extra row after the last one.
             _ => (keys + 5, Some(0)),
         };
         world.wrong.insert(key, value);
-        prop_assert_eq!(world.play(seed).0, End::Differs);
+        prop_assert_eq!(world.run_pass(seed).0, Outcome::Differs);
     }
 
-    /// Writes elsewhere in the table do not hide it, and are not taken for it.
+    /// Writes elsewhere in the table neither hide the wrong row nor are mistaken for it.
     #[test]
-    fn a_wrong_row_among_rows_that_change_is_found_unless_a_write_mends_it(seed: u64, keys in 500_u64..3000, at: u64) {
+    fn wrong_row_is_found_under_writes_unless_overwritten(seed: u64, keys in 500_u64..3000, at: u64) {
         let mut world = Simulation::new(seed, keys, 5);
         let key = at % keys;
         world.wrong.insert(key, Some(7));
-        let (end, place) = world.play(seed);
-        let mended = !world.wrong.contains_key(&key);
-        prop_assert!(end == End::Differs || mended || !place.unproven.is_empty(), "{place:?}");
+        let (end, cursor) = world.run_pass(seed);
+        let repaired = !world.wrong.contains_key(&key);
+        prop_assert!(end == Outcome::Differs || repaired || !cursor.unproven.is_empty(), "{cursor:?}");
     }
 }
 
 #[test]
-fn a_pass_goes_on_where_it_was_interrupted() {
+fn interrupted_pass_resumes_at_its_cursor() {
     let mut world = Simulation::new(1, 3000, 0);
-    let mut pass = Pass::new(Place::default(), PERCENT, 1);
-    while pass.place().after.is_none() {
-        let ask = pass.next(world.now);
-        if let Some(told) = world.answer(ask) {
-            pass.told(world.now, told);
+    let mut pass = Pass::new(PassCursor::default(), CPU_PERCENT, 1);
+    while pass.cursor().after.is_none() {
+        let step = pass.next(world.now);
+        if let Some(result) = world.execute(step) {
+            pass.on_result(world.now, result);
         }
     }
-    let text = serde_json::to_string(pass.place()).expect("JSON");
-    let place: Place = serde_json::from_str(&text).expect("a place");
-    let mut pass = Pass::new(place, PERCENT, 1);
+    let text = serde_json::to_string(pass.cursor()).expect("JSON");
+    let cursor: PassCursor = serde_json::from_str(&text).expect("a place");
+    let mut pass = Pass::new(cursor, CPU_PERCENT, 1);
     let tables = pass.next(Duration::ZERO);
-    pass.told(Duration::ZERO, world.answer(tables).expect("tables"));
-    assert!(matches!(pass.next(Duration::ZERO), Ask::Primary { piece, .. } if piece.after.is_some()));
+    pass.on_result(Duration::ZERO, world.execute(tables).expect("tables"));
+    assert!(matches!(pass.next(Duration::ZERO), PassStep::Primary { piece, .. } if piece.after.is_some()));
 }
 
 #[test]
-fn rows_that_somebody_writes_on_the_replica_all_the_time_are_a_difference() {
+fn constant_writes_on_replica_are_a_mismatch() {
     let mut world = Simulation::new(1, 100, 0);
-    let mut pass = Pass::new(Place::default(), PERCENT, 1);
+    let mut pass = Pass::new(PassCursor::default(), CPU_PERCENT, 1);
     for step in 0..10_000 {
         world.wrong.insert(7, Some(100 + step));
         match pass.next(world.now) {
-            Ask::Differs { .. } => return,
-            ask => {
-                if let Some(told) = world.answer(ask) {
-                    pass.told(world.now, told);
+            PassStep::Differs { .. } => return,
+            step => {
+                if let Some(result) = world.execute(step) {
+                    pass.on_result(world.now, result);
                 }
             }
         }
     }
-    panic!("it is never told: {:?}", pass.place());
+    panic!("it is never told: {:?}", pass.cursor());
 }
 
 #[test]
 fn servers_of_two_versions_are_not_compared() {
     let tables = |version: &str| Tables { version: version.to_owned(), ..Tables::default() };
-    let mut pass = Pass::new(Place::default(), PERCENT, 1);
-    pass.told(Duration::ZERO, Told::Tables(tables("8.0.36"), tables("8.4.2")));
-    assert!(matches!(pass.next(Duration::ZERO), Ask::Pause(_)) && pass.waits().contains("8.0.36"), "{}", pass.waits());
-    pass.told(Duration::from_secs(9), Told::Tables(tables("8.4.2"), tables("8.4.2")));
-    assert_eq!((pass.next(Duration::from_secs(9)), pass.waits()), (Ask::Done, ""));
+    let mut pass = Pass::new(PassCursor::default(), CPU_PERCENT, 1);
+    pass.on_result(Duration::ZERO, StepResult::Tables(tables("8.0.36"), tables("8.4.2")));
+    assert!(
+        matches!(pass.next(Duration::ZERO), PassStep::Pause(_)) && pass.wait_reason().contains("8.0.36"),
+        "{}",
+        pass.wait_reason()
+    );
+    pass.on_result(Duration::from_secs(9), StepResult::Tables(tables("8.4.2"), tables("8.4.2")));
+    assert_eq!((pass.next(Duration::from_secs(9)), pass.wait_reason()), (PassStep::Done, ""));
 }
 
 #[test]
 fn two_replicas_that_agree_put_the_primary_in_doubt() {
-    let (right, wrong) = (Seen::Rows { rows: 1, digest: "a".to_owned() }, Seen::Rows { rows: 1, digest: "b".to_owned() });
-    let other = |seen: &Seen| vec![(MemberId(3), seen.clone())];
-    assert_eq!(judge(&right, &wrong, &other(&right)), Verdict::Replica(MemberId(3)));
-    assert_eq!(judge(&right, &wrong, &other(&wrong)), Verdict::Primary(MemberId(3)));
-    assert_eq!(judge(&right, &wrong, &other(&Seen::Gone)), Verdict::Unknown);
+    let (right, wrong) =
+        (ChunkDigest::Rows { rows: 1, digest: "a".to_owned() }, ChunkDigest::Rows { rows: 1, digest: "b".to_owned() });
+    let other = |digest: &ChunkDigest| vec![(MemberId(3), digest.clone())];
+    assert_eq!(arbitrate(&right, &wrong, &other(&right)), Verdict::Replica(MemberId(3)));
+    assert_eq!(arbitrate(&right, &wrong, &other(&wrong)), Verdict::Primary(MemberId(3)));
+    assert_eq!(arbitrate(&right, &wrong, &other(&ChunkDigest::Gone)), Verdict::Unknown);
 }

@@ -1,41 +1,41 @@
 //! Decides which side of a mismatch is wrong, and whether the replica may be recloned.
 
-use super::Seen;
+use super::ChunkDigest;
 use crate::ids::MemberId;
 use crate::state::{ClusterState, SyncMode};
 
-/// Who is wrong.
+/// Which side of a mismatch is wrong.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// This replica: another one shows what the primary shows.
+    /// This replica, because the given replica matches the primary.
     Replica(MemberId),
-    /// Perhaps the primary: another replica shows what this one shows. A copy would spread the fault.
+    /// Possibly the primary, because the given replica matches this one. Recloning would spread the fault.
     Primary(MemberId),
-    /// Nobody else can tell.
+    /// No other replica matches either side.
     Unknown,
 }
 
-/// By what the `others` show of the same piece, after the same position.
+/// Decides from the other replicas' digests of the same chunk, read after the same position.
 #[must_use]
-pub fn judge(primary: &Seen, own: &Seen, others: &[(MemberId, Seen)]) -> Verdict {
-    let shows = |what: &Seen| others.iter().find(|(_, seen)| seen == what).map(|(member, _)| *member);
-    // One that agrees with this replica is enough to doubt the primary, whatever a third one shows.
-    match (shows(own), shows(primary)) {
+pub fn arbitrate(primary: &ChunkDigest, local: &ChunkDigest, others: &[(MemberId, ChunkDigest)]) -> Verdict {
+    let matching = |wanted: &ChunkDigest| others.iter().find(|(_, digest)| digest == wanted).map(|(member, _)| *member);
+    // One replica that matches this one is enough to doubt the primary, even if another matches the primary.
+    match (matching(local), matching(primary)) {
         (Some(member), _) => Verdict::Primary(member),
         (None, Some(member)) => Verdict::Replica(member),
         (None, None) => Verdict::Unknown,
     }
 }
 
-/// Whether the cluster can do without `member` while it is copied anew: `witness`, which was found equal, is in the sync set, and
-/// the rest of the set suffices for the rule.
+/// Whether the cluster can spare `member` during a reclone. `verified`, a replica that matches the primary, must be in the sync
+/// set, and the rest of the set must provide enough acknowledgements.
 #[must_use]
-pub fn may_leave(state: &ClusterState, member: MemberId, witness: MemberId) -> bool {
+pub fn can_reclone(state: &ClusterState, member: MemberId, verified: MemberId) -> bool {
     let sync = &state.sync;
     if sync.mode == SyncMode::Async {
         return true;
     }
     let rest = sync.members.iter().filter(|other| **other != member && !state.retiring.contains(other)).count() as u64;
     let needed = u64::from(sync.required_acks.max(state.wanted_acks()).max(1));
-    sync.mode == SyncMode::Sync && sync.members.contains(&witness) && rest >= needed
+    sync.mode == SyncMode::Sync && sync.members.contains(&verified) && rest >= needed
 }

@@ -11,10 +11,10 @@ use regent_core::{Epoch, MemberId, Position, Reason, errant, mounts};
 
 use super::support::{A, B, C, ORIGIN, at, position, reads, renew, serving};
 
-fn report(coordinator: &mut Coordinator, ms: u64, member: MemberId, trouble: &str) -> Vec<Output> {
+fn report(coordinator: &mut Coordinator, ms: u64, member: MemberId, problem: &str) -> Vec<Output> {
     let mut renew = renew(member, false);
     renew.report.receiver = Some(Receiver { connected: true, silent_ms: 0, receives: false });
-    trouble.clone_into(&mut renew.report.trouble);
+    problem.clone_into(&mut renew.report.trouble);
     let mut outputs = coordinator.step(at(ms), Input::Renew { token: ms, renew });
     for id in reads(&outputs) {
         outputs.extend(coordinator.step(at(ms), Input::ReadDone { id, ok: true }));
@@ -57,9 +57,9 @@ fn a_data_swap_backs_off_and_is_cancelled_if_the_primary_keeps_refusing() {
 #[test]
 fn an_errant_transaction_elsewhere_does_not_displace_the_target_but_a_write_does() {
     let chosen = |other: Position| {
-        let held =
+        let candidate =
             |position| Candidate { position, unfit: None, lag_s: 0, outruns: false, copies: 0, forgot: false, wrong: false };
-        choose(&serving(), &BTreeMap::from([(B, held(other)), (C, held(position(9)))]), Some(C), None)
+        choose(&serving(), &BTreeMap::from([(B, candidate(other)), (C, candidate(position(9)))]), Some(C), None)
     };
     let flushed = Position::Mysql(format!("{ORIGIN}:1-9,0000000f-0000-4000-8000-000000000000:1").parse().unwrap());
     assert!(matches!(chosen(flushed), Verdict::Appoint { member: C, .. }));
@@ -86,7 +86,7 @@ fn only_statements_that_change_no_data_are_harmless() {
 }
 
 #[test]
-fn a_volume_is_told_from_the_bind_mounts_of_a_sandbox() {
+fn mount_point_ignores_the_bind_mounts_of_a_sandbox() {
     let mountinfo = r"1 0 8:1 / / rw - ext4 /dev/sda1 rw
 2 1 8:1 /var/lib /var/lib rw - ext4 /dev/sda1 rw
 3 1 8:16 / /srv/my\040db rw - xfs /dev/sdb rw

@@ -1,26 +1,26 @@
-//! Each command of the replicated state, and what it changes: a row for every one. What they refuse is in `appointments.rs`.
+//! One table row per command of the replicated state, with its effect. Rejections are tested in `preconditions.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use regent_core::state::{Applied, Command, Created, HandedOver, Phase, SyncChange, SyncMode, Tags};
+use regent_core::state::{Applied, ClusterIdentity, Command, HandedOver, Phase, SyncChange, SyncMode, Tags};
 use regent_core::{ClusterState, EngineKind, Epoch, MemberId, Settings};
 
-use super::support::{A, B, C, all_seen, appointment, info, position, serving, variants};
+use super::support::{A, B, C, assert_covered, member_info, position, promotion, serving, variants};
 
 variants!(COMMANDS, name, Command: Create CreateStandby Appoint Serving CorrectLoss Vacate SetSync SetSettings Pause
     RequestSwitchover RequestHandOver HandOver Settle EndSwitchover AddMember GoOnAlone Restore Upgrade EndRestore RetireMember
     RemoveMember SetStopped);
 
-/// The state before, and the command for it; then what must be true.
+/// The initial state with the command, and the postcondition.
 type Row = (fn() -> (ClusterState, Command), fn(&ClusterState) -> bool);
 
-fn appointed() -> ClusterState {
+fn promoting() -> ClusterState {
     let mut state = serving();
-    assert_eq!(state.apply(Command::Appoint(appointment(&state, B, 5, &[C]))), Applied::Changed);
+    assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 5, &[C]))), Applied::Changed);
     state
 }
 
-fn asked() -> ClusterState {
+fn switchover_pending() -> ClusterState {
     let mut state = serving();
     assert_eq!(state.apply(request()), Applied::Changed);
     state
@@ -39,8 +39,9 @@ fn upgrade() -> Command {
 }
 
 fn create() -> Command {
-    let created = Created { name: "t".to_owned(), cluster_id: "t".to_owned(), generation: 1, engine: EngineKind::Postgres };
-    Command::Create { created, settings: Settings::fast(), members: BTreeMap::from([(A, info(Tags::default()))]) }
+    let created =
+        ClusterIdentity { name: "t".to_owned(), cluster_id: "t".to_owned(), generation: 1, engine: EngineKind::Postgres };
+    Command::Create { created, settings: Settings::fast(), members: BTreeMap::from([(A, member_info(Tags::default()))]) }
 }
 
 fn create_standby() -> Command {
@@ -67,27 +68,29 @@ const FOURTH: MemberId = MemberId(4);
 
 const ROWS: &[Row] = &[
     (|| (ClusterState::default(), create()), |state| state.engine() == Some(EngineKind::Postgres) && state.members.len() == 1),
-    (|| (ClusterState::default(), create_standby()), |state| state.stands_by() && state.epoch == Epoch(1)),
+    (|| (ClusterState::default(), create_standby()), |state| state.is_standby() && state.epoch == Epoch(1)),
     (
-        || (serving(), Command::Appoint(appointment(&serving(), B, 5, &[C]))),
-        |state| state.epoch == Epoch(2) && state.names(B, Epoch(2)) && state.phase_of(Epoch(2)) == Some(&Phase::Appointed),
+        || (serving(), Command::Appoint(promotion(&serving(), B, 5, &[C]))),
+        |state| {
+            state.epoch == Epoch(2) && state.is_primary_in(B, Epoch(2)) && state.phase_of(Epoch(2)) == Some(&Phase::Appointed)
+        },
     ),
     (
-        || (appointed(), Command::Serving { member: B, epoch: Epoch(2), phases_ms: BTreeMap::new() }),
+        || (promoting(), Command::Serving { member: B, epoch: Epoch(2), phases_ms: BTreeMap::new() }),
         |state| state.phase_of(Epoch(2)) == Some(&Phase::Serving),
     ),
     (
-        || (appointed(), Command::CorrectLoss { epoch: Epoch(2), lost: 3 }),
-        |state| state.newest_appointment().is_some_and(|entry| entry.lost == 3),
+        || (promoting(), Command::CorrectLoss { epoch: Epoch(2), lost: 3 }),
+        |state| state.last_promotion().is_some_and(|entry| entry.lost == 3),
     ),
     (
         || (serving(), Command::Vacate { member: A, epoch: Epoch(1), reason: "crash".to_owned(), position: None }),
-        |state| !state.names(A, Epoch(1)) && state.epoch == Epoch(1),
+        |state| !state.is_primary_in(A, Epoch(1)) && state.epoch == Epoch(1),
     ),
     (|| (serving(), degrade()), |state| state.sync.mode == SyncMode::Degraded),
     (
         || (serving(), Command::SetSettings { settings: Settings::default() }),
-        // A new leader waits out the longest lease that anybody may hold in this epoch.
+        // A new Raft leader waits for the longest lease that was possible in this epoch.
         |state| state.primary.as_ref().is_some_and(|primary| primary.longest_lease_ms == 3000),
     ),
     (|| (serving(), Command::Pause { paused: true }), |state| state.paused),
@@ -105,7 +108,7 @@ const ROWS: &[Row] = &[
             let to = HandedOver { heir: "b".to_owned(), held };
             (state, Command::HandOver { epoch: Epoch(1), to, at_ms: 1, phases_ms: BTreeMap::new() })
         },
-        |state| state.stands_by() && state.epoch == Epoch(2) && state.sync.members.is_empty(),
+        |state| state.is_standby() && state.epoch == Epoch(2) && state.sync.members.is_empty(),
     ),
     (
         || {
@@ -116,25 +119,25 @@ const ROWS: &[Row] = &[
             state.apply(Command::HandOver { epoch: Epoch(1), to, at_ms: 1, phases_ms: BTreeMap::new() });
             (state, Command::Settle { epoch: Epoch(2) })
         },
-        |state| state.stands_by() && state.primary.as_ref().is_some_and(|primary| primary.handed_over.is_none()),
+        |state| state.is_standby() && state.primary.as_ref().is_some_and(|primary| primary.handed_over.is_none()),
     ),
     (
         || {
-            let state = asked();
+            let state = switchover_pending();
             let id = state.switchover.as_ref().map_or(0, |request| request.id);
             (state, Command::EndSwitchover { id, why: "a long transaction".to_owned(), at_ms: 1 })
         },
         |state| state.switchover.is_none() && state.history.back().is_some_and(|entry| entry.why == "a long transaction"),
     ),
     (
-        || (serving(), Command::AddMember { id: FOURTH, info: info(Tags::default()), directory: Some(7) }),
+        || (serving(), Command::AddMember { id: FOURTH, info: member_info(Tags::default()), directory: Some(7) }),
         |state| state.members.contains_key(&FOURTH) && state.directories.get(&FOURTH) == Some(&7),
     ),
     (
         || (serving(), Command::GoOnAlone { member: B }),
         |state| {
             let generation = state.created.as_ref().map(|created| created.generation);
-            generation == Some(2) && state.is_given_up(A) && state.is_given_up(C) && !state.is_given_up(B)
+            generation == Some(2) && state.is_declared_lost(A) && state.is_declared_lost(C) && !state.is_declared_lost(B)
         },
     ),
     (|| (serving(), restore()), |state| state.restoring.as_ref().is_some_and(|restoring| restoring.life == 1)),
@@ -154,19 +157,19 @@ const ROWS: &[Row] = &[
             super::support::set_members(&mut state, &[B]);
             (state, Command::RemoveMember { id: C })
         },
-        |state| state.is_spent(C),
+        |state| state.is_removed(C),
     ),
 ];
 
 #[test]
-fn every_command_changes_the_state_as_it_says() {
-    let mut seen = BTreeSet::new();
+fn every_command_has_its_expected_effect() {
+    let mut covered = BTreeSet::new();
     for (given, then) in ROWS {
         let (mut state, command) = given();
-        let words = command.to_string();
-        seen.insert(name(&command));
-        assert_eq!(state.apply(command), Applied::Changed, "{words}");
-        assert!(then(&state), "{words}: {state:#?}");
+        let label = command.to_string();
+        covered.insert(name(&command));
+        assert_eq!(state.apply(command), Applied::Changed, "{label}");
+        assert!(then(&state), "{label}: {state:#?}");
     }
-    all_seen(COMMANDS, &seen);
+    assert_covered(COMMANDS, &covered);
 }

@@ -4,13 +4,13 @@ use regent_core::member::{Input, Op, OpOutcome, Record, ServerFacts};
 use regent_core::message::{Receiver, RenewReply};
 use regent_core::{EngineKind, Epoch};
 
-use super::support::{A, DRAIN, Machine, ballot, facts, follow, leased, op, promoted, serving};
+use super::support::{A, DRAIN, Harness, ballot, facts, follow, op, promoted, serving, start_promotion};
 
 /// B's server has crashed as primary. A new agent finds it restarted, and has it follow A. Returns the next operation.
-fn former_primary(engine: EngineKind) -> (Machine, Option<Op>) {
+fn former_primary(engine: EngineKind) -> (Harness, Option<Op>) {
     let mut before = promoted();
     before.step(Input::Exited { reason: "killed".to_owned() });
-    let mut b = Machine::of(engine, before.member.record().clone(), &serving());
+    let mut b = Harness::with_engine(engine, before.member.record().clone(), &serving());
     let closed = ServerFacts { writable: false, open: false, ..facts(0) };
     b.step(Input::Status(Box::new(closed.clone())));
     let (id, _) = op(&b.order(follow(ballot(4, 1), Epoch(3), A))).expect("it follows");
@@ -20,23 +20,23 @@ fn former_primary(engine: EngineKind) -> (Machine, Option<Op>) {
     (b, next)
 }
 
-fn after_ms(b: &mut Machine, ms: u64, input: Input) -> Option<Op> {
+fn after_ms(b: &mut Harness, ms: u64, input: Input) -> Option<Op> {
     b.now += ms;
     op(&b.step(input)).map(|(_, op)| op)
 }
 
-const PERIOD_MS: u64 = DRAIN.as_millis() as u64;
+const DRAIN_MS: u64 = DRAIN.as_millis() as u64;
 
 #[test]
-fn mysql_admits_readers_only_after_the_period() {
+fn mysql_admits_readers_only_after_the_drain_period() {
     let (mut b, next) = former_primary(EngineKind::Mysql);
     assert_eq!((next, b.member.is_draining()), (None, true));
-    assert_eq!(after_ms(&mut b, PERIOD_MS, Input::Tick), Some(Op::Admit));
+    assert_eq!(after_ms(&mut b, DRAIN_MS, Input::Tick), Some(Op::Admit));
     assert!(!b.member.is_draining() && !b.member.record().must_drain);
 }
 
 #[test]
-fn the_period_starts_again_while_the_service_has_not_moved() {
+fn drain_period_restarts_while_the_service_has_not_moved() {
     let (mut b, _) = former_primary(EngineKind::Mysql);
     let pending = RenewReply::Noted {
         request: 1,
@@ -46,28 +46,28 @@ fn the_period_starts_again_while_the_service_has_not_moved() {
         successor_soon: false,
         writable_ago_ms: None,
     };
-    assert_eq!(after_ms(&mut b, PERIOD_MS - 100, Input::Renewed(pending)), None);
-    assert_eq!(after_ms(&mut b, PERIOD_MS - 100, Input::Tick), None);
+    assert_eq!(after_ms(&mut b, DRAIN_MS - 100, Input::Renewed(pending)), None);
+    assert_eq!(after_ms(&mut b, DRAIN_MS - 100, Input::Tick), None);
     assert_eq!(after_ms(&mut b, 100, Input::Tick), Some(Op::Admit));
 }
 
 #[test]
-fn postgres_accepts_logins_during_the_period() {
+fn postgres_accepts_logins_during_the_drain_period() {
     let (b, next) = former_primary(EngineKind::Postgres);
     assert_eq!((next, b.member.is_draining()), (Some(Op::Admit), true));
 }
 
 #[test]
 fn a_replica_keeps_its_readers_when_the_primary_changes() {
-    let mut b = Machine::start(Record::default(), &serving());
+    let mut b = Harness::start(Record::default(), &serving());
     b.order(follow(ballot(4, 1), Epoch(3), A));
     assert!(!b.member.is_draining());
 }
 
 #[test]
-fn a_postgres_primary_that_an_interrupted_demotion_left_closed_is_opened() {
-    let mut b = Machine::of(EngineKind::Postgres, Record::default(), &serving());
-    let (id, _) = leased(&mut b).expect("it promotes");
+fn postgres_primary_admits_clients_again_after_an_interrupted_demotion() {
+    let mut b = Harness::with_engine(EngineKind::Postgres, Record::default(), &serving());
+    let (id, _) = start_promotion(&mut b).expect("it promotes");
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     assert_eq!(after_ms(&mut b, 0, Input::Status(Box::new(ServerFacts { open: false, ..facts(9) }))), Some(Op::Admit));
 }

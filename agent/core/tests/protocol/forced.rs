@@ -1,4 +1,4 @@
-//! A failover by force ends, whatever was under way, and loses no more than it must.
+//! A forced failover completes whatever else is in progress, and loses as little as possible.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,12 +6,12 @@ use std::sync::Arc;
 use regent_core::coordinator::{Coordinator, Input, Output};
 use regent_core::message::{Answer, FrozenAnswer, Order};
 use regent_core::position::{Lsn, WalPosition};
-use regent_core::state::{Applied, AppointReason, Appointment, Command, SyncChange, SyncMode, Tags};
+use regent_core::state::{Applied, Command, PromotionDecision, PromotionReason, SyncChange, SyncMode, Tags};
 use regent_core::{ClusterState, Epoch, MemberId, Position};
 
-use super::support::{A, B, C, appointment, at, created, frozen, info, position, renew, serving};
+use super::support::{A, B, C, at, created, frozen, member_info, position, promotion, renew, serving};
 
-/// A has served alone, and is lost for good.
+/// A was a degraded primary, and is permanently lost.
 fn degraded() -> ClusterState {
     let mut state = serving();
     let (members, version) = (state.sync.members.clone(), state.sync.version);
@@ -33,8 +33,9 @@ fn force(to: Option<MemberId>) -> Command {
     Command::RequestSwitchover { epoch: Epoch(1), to, allow_data_loss: true, reason: "asked".to_owned() }
 }
 
-/// What is proposed in a minute in which B and C report, and those of `answers` answer; each request comes at its second.
-fn proposals(mut state: ClusterState, answers: &[(MemberId, Position)], requests: &[(u64, Command)]) -> Vec<(u64, Command)> {
+/// Runs for a minute, and returns each proposal with its second. B and C report, the members in `replies` reply to freezes, and
+/// each request arrives at its given second.
+fn proposals(mut state: ClusterState, replies: &[(MemberId, Position)], requests: &[(u64, Command)]) -> Vec<(u64, Command)> {
     let mut coordinator = Coordinator::new(C, 5, Arc::new(state.clone()), at(0));
     let mut proposed = Vec::new();
     for ms in (0..60_000).step_by(100) {
@@ -50,16 +51,16 @@ fn proposals(mut state: ClusterState, answers: &[(MemberId, Position)], requests
         while done < outputs.len() {
             match outputs[done].clone() {
                 Output::Send { to, order: Order::Freeze { ballot, .. } } => {
-                    if let Some((_, held)) = answers.iter().find(|(id, _)| *id == to) {
-                        let answer = FrozenAnswer { position: held.clone(), ..frozen(ballot) };
+                    if let Some((_, reached)) = replies.iter().find(|(id, _)| *id == to) {
+                        let answer = FrozenAnswer { position: reached.clone(), ..frozen(ballot) };
                         let answer = Some(Answer::Frozen(Box::new(answer)));
                         outputs.extend(coordinator.step(at(ms), Input::Answered { from: to, ballot, answer }));
                     }
                 }
                 Output::Propose { proposal, .. } => {
-                    let ends = matches!(*proposal, Command::Appoint(_));
+                    let is_promotion = matches!(*proposal, Command::Appoint(_));
                     proposed.push((ms / 1000, (*proposal).clone()));
-                    if ends {
+                    if is_promotion {
                         return proposed;
                     }
                     state.apply(*proposal);
@@ -73,55 +74,55 @@ fn proposals(mut state: ClusterState, answers: &[(MemberId, Position)], requests
     proposed
 }
 
-/// Whom the last of them appoints, why and when.
-fn appointed(proposed: &[(u64, Command)]) -> Option<(u64, MemberId, AppointReason)> {
+/// The second, member and reason of the last proposal, if it is a promotion.
+fn selected(proposed: &[(u64, Command)]) -> Option<(u64, MemberId, PromotionReason)> {
     match proposed.last()? {
-        (second, Command::Appoint(appointment)) => Some((*second, appointment.member, appointment.reason)),
+        (second, Command::Appoint(decision)) => Some((*second, decision.member, decision.reason)),
         _ => None,
     }
 }
 
-/// The very case for which it is there: the replacement that found nobody went on for ever, and the request was never looked at.
+/// Regression: a failover without a candidate ran forever, and the forced request was never handled.
 #[test]
-fn a_replacement_that_can_appoint_nobody_gives_way_to_force() {
-    let answers = [(B, position(7)), (C, position(9))];
-    assert_eq!(proposals(degraded(), &answers, &[]), []);
-    let forced = proposals(degraded(), &answers, &[(20, force(None))]);
-    assert_eq!(appointed(&forced), Some((20, C, AppointReason::Forced)));
-    let named = proposals(degraded(), &answers, &[(20, force(Some(B)))]);
-    assert_eq!(appointed(&named), Some((20, B, AppointReason::Forced)));
+fn forced_request_overrides_a_failover_without_a_candidate() {
+    let replies = [(B, position(7)), (C, position(9))];
+    assert_eq!(proposals(degraded(), &replies, &[]), []);
+    let forced = proposals(degraded(), &replies, &[(20, force(None))]);
+    assert_eq!(selected(&forced), Some((20, C, PromotionReason::Forced)));
+    let named = proposals(degraded(), &replies, &[(20, force(Some(B)))]);
+    assert_eq!(selected(&named), Some((20, B, PromotionReason::Forced)));
 }
 
 #[test]
-fn whom_a_person_named_is_not_exchanged_for_another() {
-    let answers = [(C, position(9))];
-    let waits = proposals(degraded(), &answers, &[(10, force(Some(B)))]);
+fn forced_failover_never_substitutes_the_named_target() {
+    let replies = [(C, position(9))];
+    let waits = proposals(degraded(), &replies, &[(10, force(Some(B)))]);
     let [(40, Command::EndSwitchover { why, .. })] = &waits[..] else { panic!("{waits:?}") };
     assert_eq!(why, "m2 has not answered");
-    let other = proposals(degraded(), &answers, &[(10, force(Some(B))), (15, force(Some(C)))]);
-    assert_eq!(appointed(&other), Some((15, C, AppointReason::Forced)), "asked for again meanwhile");
-    let again = proposals(degraded(), &answers, &[(10, force(Some(B))), (50, force(None))]);
-    assert_eq!(appointed(&again), Some((50, C, AppointReason::Forced)), "asked for again after that");
+    let other = proposals(degraded(), &replies, &[(10, force(Some(B))), (15, force(Some(C)))]);
+    assert_eq!(selected(&other), Some((15, C, PromotionReason::Forced)), "asked for again meanwhile");
+    let again = proposals(degraded(), &replies, &[(10, force(Some(B))), (50, force(None))]);
+    assert_eq!(selected(&again), Some((50, C, PromotionReason::Forced)), "asked for again after that");
 }
 
 #[test]
-fn who_may_not_be_appointed_is_so_by_force_only_when_named() {
+fn forced_failover_promotes_a_nofailover_member_only_if_named() {
     let mut state = degraded();
-    state.members.insert(C, info(Tags { nofailover: true, ..Tags::default() }));
-    let answers = [(B, position(7)), (C, position(9))];
-    assert_eq!(appointed(&proposals(state.clone(), &answers, &[(20, force(None))])), Some((20, B, AppointReason::Forced)));
-    assert_eq!(appointed(&proposals(state, &answers, &[(20, force(Some(C)))])), Some((20, C, AppointReason::Forced)));
+    state.members.insert(C, member_info(Tags { nofailover: true, ..Tags::default() }));
+    let replies = [(B, position(7)), (C, position(9))];
+    assert_eq!(selected(&proposals(state.clone(), &replies, &[(20, force(None))])), Some((20, B, PromotionReason::Forced)));
+    assert_eq!(selected(&proposals(state, &replies, &[(20, force(Some(C)))])), Some((20, C, PromotionReason::Forced)));
 }
 
-/// B served before A, and wrote much that nobody acknowledged; C has all that A acknowledged.
+/// B was primary before A, and has many unacknowledged writes. C has everything that A acknowledged.
 #[test]
-fn by_force_the_newest_history_goes_before_the_longest() {
+fn forced_failover_prefers_the_newest_timeline_over_the_highest_lsn() {
     let wal = |timeline, lsn, ancestors: &[(u32, Lsn)]| {
         Position::Postgres(WalPosition { timeline, lsn: Lsn(lsn), ancestors: ancestors.to_vec() })
     };
     let mut state = created();
-    let first = Appointment { floor: wal(1, 10, &[]), ..appointment(&state, A, 0, &[]) };
+    let first = PromotionDecision { floor: wal(1, 10, &[]), ..promotion(&state, A, 0, &[]) };
     assert_eq!(state.apply(Command::Appoint(first)), Applied::Changed);
-    let answers = [(B, wal(1, 90, &[])), (C, wal(2, 50, &[(1, Lsn(10))]))];
-    assert_eq!(appointed(&proposals(state, &answers, &[(0, force(None))])).map(|(_, member, _)| member), Some(C));
+    let replies = [(B, wal(1, 90, &[])), (C, wal(2, 50, &[(1, Lsn(10))]))];
+    assert_eq!(selected(&proposals(state, &replies, &[(0, force(None))])).map(|(_, member, _)| member), Some(C));
 }

@@ -1,4 +1,4 @@
-//! Each thing that can happen to a member, and what must follow: a row for every event, order, operation and output.
+//! Table tests of the member state machine, with a row for every input, order, operation and output.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use regent_core::member::{Input, Op, OpOutcome, Output, ProbeKind, Record, Responder, ServerFacts, SyncOp};
 use regent_core::message::{Answer, NoticeKind, Order, Receiver};
-use regent_core::state::{Applied, Appointment, Command, SyncMode};
+use regent_core::state::{Applied, Command, PromotionDecision, SyncMode};
 use regent_core::{ClusterState, Deadline, EngineKind, Epoch, Nonce};
 
-use super::silent_primary::{probed, replica, silence};
+use super::silent_primary::{probed, replica, silent_status};
 use super::support::{
-    A, B, C, Machine, NONCE, all_seen, appointment, armed, ballot, created, facts, follow, granted, op, position, promote,
-    promoted, serving, set_members, variants,
+    A, B, C, Harness, NONCE, armed, assert_covered, ballot, created, facts, follow, lease_grant, op, position, promote, promoted,
+    promotion, serving, set_members, variants,
 };
 
 variants!(INPUTS, input_name, Input: Tick State SupervisorUp SupervisorDown Dying Exited NotRunning Order OpDone Serves SyncOpDone Armed
@@ -22,38 +22,38 @@ variants!(OUTPUTS, output_name, Output: Persist Op Supersede SyncOp Arm Suspend 
     ProbePrimary);
 variants!(ORDERS, order_name, Order: Freeze Follow Promote Initialise Demote);
 
-/// What happened before, and the event; then what must be among the outputs.
+/// `given` returns the member and the input. `then` must match one of the outputs.
 struct Row {
     what: &'static str,
-    given: fn() -> (Machine, Input),
+    given: fn() -> (Harness, Input),
     then: fn(&Output) -> bool,
 }
 
 /// B, an idle replica whose agent has just started.
-fn idle() -> Machine {
-    Machine::start(Record::default(), &serving())
+fn idle() -> Harness {
+    Harness::start(Record::default(), &serving())
 }
 
 /// B follows A in epoch 1.
-fn following(state: &ClusterState) -> Machine {
-    let mut b = Machine::start(Record::default(), state);
+fn following(state: &ClusterState) -> Harness {
+    let mut b = Harness::start(Record::default(), state);
     let (id, _) = op(&b.order(follow(ballot(2, 2), Epoch(1), A))).expect("it follows");
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     b
 }
 
-fn freeze(by: u64) -> Input {
-    Input::Order { token: 1, order: Order::Freeze { ballot: ballot(by, 1), epoch: Epoch(1), reach: None, forced: false } }
+fn freeze(term: u64) -> Input {
+    Input::Order { token: 1, order: Order::Freeze { ballot: ballot(term, 1), epoch: Epoch(1), reach: None, forced: false } }
 }
 
-fn held() -> OpOutcome {
+fn freeze_outcome() -> OpOutcome {
     OpOutcome::Held { position: position(5), origin: String::new(), system_id: String::new(), unfit: None }
 }
 
-/// B was appointed in epoch 2 and nobody else answered: the state says so, and that it serves.
-fn alone() -> Machine {
+/// B serves epoch 2. No other member replied when it was promoted.
+fn promoted_alone() -> Harness {
     let mut state = serving();
-    assert_eq!(state.apply(Command::Appoint(appointment(&state, B, 5, &[]))), Applied::Changed);
+    assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 5, &[]))), Applied::Changed);
     let served = Command::Serving { member: B, epoch: Epoch(2), phases_ms: std::collections::BTreeMap::new() };
     assert_eq!(state.apply(served), Applied::Changed);
     let mut b = promoted();
@@ -61,31 +61,31 @@ fn alone() -> Machine {
     b
 }
 
-/// The number of the operation on the sync set's lane, or of the proposal.
-fn number(outputs: &[Output]) -> u64 {
-    let number = |output: &Output| match output {
+/// The id of the first sync set operation or proposal.
+fn pending_id(outputs: &[Output]) -> u64 {
+    let id_of = |output: &Output| match output {
         Output::SyncOp { id, .. } | Output::Propose { id, .. } => Some(*id),
         _ => None,
     };
-    outputs.iter().find_map(number).unwrap_or_else(|| panic!("nothing to answer in {outputs:?}"))
+    outputs.iter().find_map(id_of).unwrap_or_else(|| panic!("nothing to answer in {outputs:?}"))
 }
 
-/// [`alone`], which has seen that nobody is attached and lets both others in again, should they be locked out.
-fn letting_in() -> (Machine, u64) {
-    let mut b = alone();
-    let first = number(&b.step(Input::Attached(Vec::new())));
-    let second = number(&b.step(Input::SyncOpDone { id: first, outcome: Ok(None) }));
+/// [`promoted_alone`], after it found no replica attached. It is unlocking both replicas, in case they were locked out.
+fn unlocking() -> (Harness, u64) {
+    let mut b = promoted_alone();
+    let first = pending_id(&b.step(Input::Attached(Vec::new())));
+    let second = pending_id(&b.step(Input::SyncOpDone { id: first, outcome: Ok(None) }));
     (b, second)
 }
 
-/// Has a lease for epoch 2, and wants its switch to take this deadline.
-fn arming(b: &mut Machine) -> Deadline {
-    let grant = granted(b).expect("it asks for a lease");
+/// Grants B a lease for epoch 2, and returns the deadline with which it arms the dead-man's switch.
+fn arming(b: &mut Harness) -> Deadline {
+    let grant = lease_grant(b).expect("it asks for a lease");
     armed(&b.step(grant)).map(|(_, deadline)| deadline).expect("it arms")
 }
 
-/// The stop of a switchover was prepared, and writes were ended.
-fn demoting() -> (Machine, u64) {
+/// B is demoting for a switchover. Also returns the operation's id.
+fn demoting() -> (Harness, u64) {
     let mut b = promoted();
     let order = Order::Demote { ballot: ballot(4, 1), epoch: Epoch(2) };
     let (prepared, _) = op(&b.order(order)).expect("it prepares");
@@ -140,7 +140,7 @@ const ROWS: &[Row] = &[
         given: || {
             let mut state = serving();
             for member in [B, C] {
-                assert_eq!(state.apply(Command::Appoint(appointment(&state, member, 5, &[]))), Applied::Changed);
+                assert_eq!(state.apply(Command::Appoint(promotion(&state, member, 5, &[]))), Applied::Changed);
             }
             (promoted(), Input::State(Arc::new(state)))
         },
@@ -158,12 +158,12 @@ const ROWS: &[Row] = &[
     },
     Row {
         what: "who served last and lets nobody in ends its recovery alone",
-        given: super::waiting::waits_alone,
+        given: super::startup_waits::stuck_in_recovery,
         then: |output| matches!(output, Output::Op { op: Op::EndRecovery, .. }),
     },
     Row {
         what: "who wrote last notes that its history is another's before it receives",
-        given: super::waiting::replaced,
+        given: super::startup_waits::replaced,
         then: |output| matches!(output, Output::Persist { record, .. } if !record.wrote_last),
     },
     Row {
@@ -204,8 +204,8 @@ const ROWS: &[Row] = &[
         what: "an order to follow is carried out once it is durable",
         given: || {
             let mut b = idle();
-            let asked = b.step(Input::Order { token: 1, order: follow(ballot(2, 2), Epoch(1), A) });
-            (b, persisted(&asked))
+            let outputs = b.step(Input::Order { token: 1, order: follow(ballot(2, 2), Epoch(1), A) });
+            (b, persisted(&outputs))
         },
         then: |output| matches!(output, Output::Op { op: Op::Follow { primary: A, .. }, .. }),
     },
@@ -216,15 +216,15 @@ const ROWS: &[Row] = &[
     },
     Row {
         what: "a silent primary is probed",
-        given: || (replica(EngineKind::Mysql, 5000), silence()),
+        given: || (replica(EngineKind::Mysql, 5000), silent_status()),
         then: |output| matches!(output, Output::ProbePrimary(A)),
     },
     Row {
         what: "the receiver is paused if nobody answers",
         given: || {
             let mut b = replica(EngineKind::Mysql, 5000);
-            b.step(silence());
-            (b, probed(Responder::Nobody))
+            b.step(silent_status());
+            (b, probed(Responder::Neither))
         },
         then: |output| matches!(output, Output::Op { op: Op::PauseReceiver, .. }),
     },
@@ -241,7 +241,7 @@ const ROWS: &[Row] = &[
     Row {
         what: "the first database is made in an empty directory",
         given: || {
-            let mut b = Machine::start(Record::default(), &created());
+            let mut b = Harness::start(Record::default(), &created());
             b.step(Input::SupervisorUp { nonce: NONCE, running: false, armed: None, empty: true });
             (b, Input::Order { token: 1, order: Order::Initialise { ballot: ballot(2, 1) } })
         },
@@ -266,8 +266,8 @@ const ROWS: &[Row] = &[
         what: "the old primary tells its final position once the end of its epoch is durable",
         given: || {
             let (mut b, id) = demoting();
-            let ended = b.step(Input::OpDone { id, outcome: OpOutcome::Final { position: Some(position(9)), stopped: false } });
-            (b, persisted(&ended))
+            let demoted = b.step(Input::OpDone { id, outcome: OpOutcome::Final { position: Some(position(9)), stopped: false } });
+            (b, persisted(&demoted))
         },
         then: |output| {
             let vacated = Answer::Vacated { epoch: Epoch(2), position: Some(position(9)) };
@@ -287,10 +287,10 @@ const ROWS: &[Row] = &[
         what: "a durable freeze is answered with what the member holds",
         given: || {
             let mut b = idle();
-            let asked = b.step(freeze(3));
-            let (id, _) = op(&asked).expect("it stops receiving");
-            b.step(Input::OpDone { id, outcome: held() });
-            (b, persisted(&asked))
+            let outputs = b.step(freeze(3));
+            let (id, _) = op(&outputs).expect("it stops receiving");
+            b.step(Input::OpDone { id, outcome: freeze_outcome() });
+            (b, persisted(&outputs))
         },
         then: |output| matches!(output, Output::Answer { answer: Answer::Frozen(frozen), .. } if frozen.position == position(5)),
     },
@@ -298,7 +298,7 @@ const ROWS: &[Row] = &[
         what: "a grant arms the switch before anything else",
         given: || {
             let mut b = idle();
-            let grant = granted(&mut b).expect("it asks for a lease");
+            let grant = lease_grant(&mut b).expect("it asks for a lease");
             (b, grant)
         },
         then: |output| matches!(output, Output::Arm { epoch: Epoch(2), .. }),
@@ -384,7 +384,7 @@ const ROWS: &[Row] = &[
         what: "a primary that makes no progress gets no overload back-off",
         given: || {
             let (mut b, mut state) = (promoted(), serving());
-            let after_overload = Appointment { in_vain: 3, ..appointment(&state, B, 9, &[B, C]) };
+            let after_overload = PromotionDecision { in_vain: 3, ..promotion(&state, B, 9, &[B, C]) };
             state.apply(Command::Appoint(after_overload));
             b.step(Input::State(Arc::new(state)));
             b.step(Input::Probed { kind: ProbeKind::Kept, took: Duration::from_millis(550), error: Some("timeout".to_owned()) });
@@ -394,13 +394,13 @@ const ROWS: &[Row] = &[
     },
     Row {
         what: "a new primary lets in whom its predecessor may have locked out",
-        given: || (alone(), Input::Attached(Vec::new())),
+        given: || (promoted_alone(), Input::Attached(Vec::new())),
         then: |output| matches!(output, Output::SyncOp { op: SyncOp::Include(A), .. }),
     },
     Row {
         what: "without anybody to wait for it proposes to be degraded",
         given: || {
-            let (b, id) = letting_in();
+            let (b, id) = unlocking();
             (b, Input::SyncOpDone { id, outcome: Ok(None) })
         },
         then: |output| {
@@ -411,8 +411,8 @@ const ROWS: &[Row] = &[
     Row {
         what: "commits are released once that is agreed on",
         given: || {
-            let (mut b, id) = letting_in();
-            let id = number(&b.step(Input::SyncOpDone { id, outcome: Ok(None) }));
+            let (mut b, id) = unlocking();
+            let id = pending_id(&b.step(Input::SyncOpDone { id, outcome: Ok(None) }));
             (b, Input::Proposed { id, applied: Some(Applied::Changed) })
         },
         then: |output| matches!(output, Output::SyncOp { op: SyncOp::SetRule { required_acks: 0 }, .. }),
@@ -479,7 +479,7 @@ const ROWS: &[Row] = &[
         given: || {
             let mut state = serving();
             set_members(&mut state, &[C]);
-            let mut b = Machine::start(Record::default(), &state);
+            let mut b = Harness::start(Record::default(), &state);
             let (id, _) = op(&b.order(follow(ballot(2, 2), Epoch(1), A))).expect("it follows");
             b.step(Input::Differs { table: "shop.orders".to_owned() });
             (b, Input::OpDone { id, outcome: OpOutcome::Done })
@@ -499,19 +499,19 @@ const ROWS: &[Row] = &[
     },
     Row {
         what: "data that were kept come back where their restore was called off",
-        given: super::restoring::called_off,
+        given: super::restoring::cancelled,
         then: |output| matches!(output, Output::Op { op: Op::TakeIn { now: 1, life: 0, new: false }, .. }),
     },
 ];
 
-/// The event by which the newest record among these outputs is durable.
+/// The input that confirms the newest record in `outputs` as durable.
 fn persisted(outputs: &[Output]) -> Input {
     let seq = |output: &Output| if let Output::Persist { seq, .. } = output { Some(*seq) } else { None };
     Input::Persisted { seq: outputs.iter().rev().find_map(seq).expect("something to write") }
 }
 
 #[test]
-fn every_event_of_a_member_has_its_consequence() {
+fn every_member_input_produces_its_expected_output() {
     let (mut inputs, mut outputs, mut orders, mut ops) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for Row { what, given, then } in ROWS {
         let (mut machine, event) = given();
@@ -519,15 +519,15 @@ fn every_event_of_a_member_has_its_consequence() {
         if let Input::Order { order, .. } = &event {
             orders.insert(order_name(order));
         }
-        let followed = machine.step(event);
-        let wanted = followed.iter().find(|output| then(output)).unwrap_or_else(|| panic!("{what}: {followed:#?}"));
-        outputs.insert(output_name(wanted));
-        if let Output::Op { op, .. } = wanted {
+        let produced = machine.step(event);
+        let matched = produced.iter().find(|output| then(output)).unwrap_or_else(|| panic!("{what}: {produced:#?}"));
+        outputs.insert(output_name(matched));
+        if let Output::Op { op, .. } = matched {
             ops.insert(op.name());
         }
     }
-    all_seen(INPUTS, &inputs);
-    all_seen(OUTPUTS, &outputs);
-    all_seen(ORDERS, &orders);
-    all_seen(&Op::NAMES, &ops);
+    assert_covered(INPUTS, &inputs);
+    assert_covered(OUTPUTS, &outputs);
+    assert_covered(ORDERS, &orders);
+    assert_covered(&Op::NAMES, &ops);
 }

@@ -7,8 +7,8 @@ use regent_core::member::{self, AttachedReplica, Record};
 use regent_core::message::{LastWritable, Notice, NoticeKind};
 use regent_core::{Epoch, MemberId};
 
-use super::support::{A, B, C, Machine, at, promoted, renew, serving};
-use super::telling::answer_freezes;
+use super::reporting::answer_freezes;
+use super::support::{A, B, C, Harness, at, promoted, renew, serving};
 
 /// A report that writes were last taken `ago_ms` ago. The primary, A, has observed it.
 fn report(from: MemberId, ago_ms: u64) -> Input {
@@ -17,7 +17,7 @@ fn report(from: MemberId, ago_ms: u64) -> Input {
     Input::Renew { token: from.0, renew }
 }
 
-/// A new leader gets `reports`, learns of the primary's end 100 ms later and needs 20 ms to replace it.
+/// A new Raft leader gets `reports`, learns of the primary's exit 100 ms later and needs 20 ms to replace it.
 fn recorded_ms(reports: &[(MemberId, u64)]) -> f64 {
     let mut coordinator = Coordinator::new(C, 5, Arc::new(serving()), at(0));
     for (from, ago_ms) in reports {
@@ -29,7 +29,7 @@ fn recorded_ms(reports: &[(MemberId, u64)]) -> f64 {
 }
 
 #[test]
-fn the_time_without_a_quorum_counts() {
+fn time_without_a_quorum_counts_as_outage() {
     assert_eq!(recorded_ms(&[(A, 42_000), (B, 5)]), 42_120.0, "the primary knows best");
     assert_eq!(recorded_ms(&[(B, 42_000), (C, 900_000)]), 42_120.0, "C was down before the outage");
 }
@@ -41,10 +41,10 @@ fn the_time_between_a_healthy_report_and_a_crash_does_not_count() {
 }
 
 #[test]
-fn a_replica_remembers_the_moment_for_the_next_leader() {
+fn replica_keeps_the_last_writable_time_for_the_next_leader() {
     let mut coordinator = Coordinator::new(C, 5, Arc::new(serving()), at(0));
     coordinator.step(at(0), report(A, 0));
-    let mut b = Machine::start(Record::default(), &serving());
+    let mut b = Harness::start(Record::default(), &serving());
     for output in coordinator.step(at(50), report(B, 900_000)) {
         if let Output::Reply { reply, .. } = output {
             b.step(member::Input::Renewed(reply));

@@ -1,4 +1,4 @@
-//! Which blocked replicas hold a switchover up.
+//! Which blocked replicas prevent a switchover.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use regent_core::state::SyncMode;
 use super::support::{A, B, C, serving, set_members};
 
 #[test]
-fn a_replica_whose_position_the_promotion_needs_blocks_even_if_it_is_not_the_target() {
+fn blocked_sync_set_member_prevents_a_switchover_to_another_target() {
     let blocked = BTreeMap::from([(C, "replay is blocked".to_owned())]);
     assert_eq!(blocker(&serving(), Some(B), &blocked).as_deref(), Some("m3: replay is blocked"));
     assert_eq!(blocker(&serving(), Some(B), &BTreeMap::new()), None);
@@ -23,7 +23,7 @@ fn one_ready_candidate_is_enough_without_synchronous_replication() {
 }
 
 #[test]
-fn nobody_waits_for_a_member_that_cannot_be_promoted() {
+fn preflight_ignores_members_that_cannot_be_promoted() {
     let mut state = serving();
     set_members(&mut state, &[B]);
     assert_eq!(replicas(&state, None), [B].into());

@@ -7,16 +7,16 @@ use regent_core::ClusterState;
 use regent_core::coordinator::{Coordinator, Input};
 use regent_core::state::{Applied, Command};
 
-use super::support::{A, B, C, appointment, at, freeze, renew, serving};
+use super::support::{A, B, C, at, freeze, promotion, renew, serving};
 
-fn appoint_a(state: &mut ClusterState) {
-    let command = Command::Appoint(appointment(state, A, 9, &[B, C]));
+fn promote_a(state: &mut ClusterState) {
+    let command = Command::Appoint(promotion(state, A, 9, &[B, C]));
     assert_eq!(state.apply(command), Applied::Changed);
 }
 
 fn after_failed_promotions(count: u32) -> ClusterState {
     let mut state = serving();
-    (0..=count).for_each(|_| appoint_a(&mut state));
+    (0..=count).for_each(|_| promote_a(&mut state));
     state
 }
 
@@ -37,7 +37,7 @@ fn each_failed_promotion_doubles_the_timeout_up_to_a_limit() {
 }
 
 #[test]
-fn a_silent_member_gets_no_extra_time() {
+fn unreachable_member_gets_no_extra_time() {
     assert_eq!(seconds_until_replaced(after_failed_promotions(3), false), 5);
 }
 
@@ -45,6 +45,6 @@ fn a_silent_member_gets_no_extra_time() {
 fn a_successful_promotion_resets_the_timeout() {
     let mut state = after_failed_promotions(3);
     state.apply(Command::Serving { member: A, epoch: state.epoch, phases_ms: BTreeMap::new() });
-    appoint_a(&mut state);
+    promote_a(&mut state);
     assert_eq!(seconds_until_replaced(state, true), 5);
 }

@@ -1,9 +1,9 @@
 //! Database parameters that the first release accepted stay accepted. These lists are what it refused: never add to them.
 
 use regent_core::EngineKind;
-use regent_core::server_settings::{check_value, counts, family_owned, owned_by_postgres};
+use regent_core::server_settings::{check_value, is_applied, managed_mysql_family, managed_postgres};
 
-const FAMILY: &str = "bind_address binlog_format datadir defaults_extra_file defaults_file grant_tables init_file \
+const MYSQL_FAMILY: &str = "bind_address binlog_format datadir defaults_extra_file defaults_file grant_tables init_file \
     innodb_flush_log_at_trx_commit log_bin log_bin_index log_replica_updates log_slave_updates networking \
     pid_file port read_only relay_log relay_log_index relay_log_purge relay_log_recovery secure_file_priv \
     server_id slave_net_timeout slave_start socket sync_binlog sync_relay_log user";
@@ -24,18 +24,18 @@ const POSTGRES: &str = "allow_alter_system cluster_name config_file data_directo
     superuser_reserved_connections synchronous_commit synchronous_standby_names unix_socket_directories \
     unix_socket_permissions wal_level wal_log_hints wal_receiver_status_interval wal_receiver_timeout \
     wal_retrieve_retry_interval wal_sender_timeout";
-const FAMILIES: &str = "rpl_semi_sync replicate_ binlog_do_ binlog_ignore_ group_replication";
+const PREFIXES: &str = "rpl_semi_sync replicate_ binlog_do_ binlog_ignore_ group_replication";
 
 #[test]
 fn mysql_and_mariadb_accept_every_released_spelling_and_ignore_owned_ones() {
-    for (engine, own) in [(EngineKind::Mysql, MYSQL), (EngineKind::Mariadb, MARIADB)] {
-        let refused: Vec<&str> = [FAMILY, own, FAMILIES].into_iter().flat_map(str::split_whitespace).collect();
-        for owned in family_owned(engine) {
+    for (engine, specific) in [(EngineKind::Mysql, MYSQL), (EngineKind::Mariadb, MARIADB)] {
+        let refused: Vec<&str> = [MYSQL_FAMILY, specific, PREFIXES].into_iter().flat_map(str::split_whitespace).collect();
+        for owned in managed_mysql_family(engine) {
             let abbreviations = (1..=owned.trim_end_matches('*').len()).map(|end| &owned[..end]);
             for name in abbreviations.filter(|name| !refused.iter().any(|refused| refused.starts_with(name))) {
                 for name in [name.to_owned(), format!("loose-skip-{name}")] {
                     assert_eq!(check_value(engine, &name, "OFF"), Ok(()), "{engine}");
-                    assert!(!counts(engine, &name, "OFF"), "{engine}: {name} reaches the server");
+                    assert!(!is_applied(engine, &name, "OFF"), "{engine}: {name} reaches the server");
                 }
             }
         }
@@ -47,7 +47,7 @@ fn mysql_and_mariadb_accept_every_released_spelling_and_ignore_owned_ones() {
 
 #[test]
 fn postgres_refuses_exactly_the_released_list() {
-    for name in owned_by_postgres() {
+    for name in managed_postgres() {
         let was_refused = POSTGRES.split_whitespace().any(|refused| refused == name);
         assert_eq!(check_value(EngineKind::Postgres, name, "off").is_err(), was_refused, "{name}");
     }

@@ -32,7 +32,7 @@ fn an_election_or_the_loss_of_spare_replicas_is_no_outage() {
 }
 
 #[test]
-fn the_primarys_own_evidence_beats_its_role() {
+fn write_obstacle_reported_by_the_primary_overrides_its_role() {
     for (obstacle, expected) in [
         (WriteObstacle::NoLease, "LeaseExpired"),
         (WriteObstacle::CommitsWait, "CommitsWaiting"),
@@ -48,12 +48,12 @@ fn the_primarys_own_evidence_beats_its_role() {
 }
 
 #[test]
-fn the_views_of_older_agents_are_judged() {
-    let with_words = |words: &str| reason(|view| words.clone_into(&mut view.members[0].why_not));
-    assert_eq!(with_words("silent for 9000 ms"), "MemberUnreachable");
-    assert_eq!(with_words("write probe: timeout"), "ProbeFailing");
-    assert_eq!(with_words("write probe: no space [DiskFull]"), "DiskFull");
-    assert_eq!(with_words("the archive fails [WalArchiveFailing]"), "");
+fn serving_status_is_derived_from_the_views_of_older_agents() {
+    let with_message = |message: &str| reason(|view| message.clone_into(&mut view.members[0].why_not));
+    assert_eq!(with_message("silent for 9000 ms"), "MemberUnreachable");
+    assert_eq!(with_message("write probe: timeout"), "ProbeFailing");
+    assert_eq!(with_message("write probe: no space [DiskFull]"), "DiskFull");
+    assert_eq!(with_message("the archive fails [WalArchiveFailing]"), "");
     assert_eq!(reason(|view| (view.leader, view.members[0].writable) = (None, false)), "QuorumLost");
     assert_eq!(reason(|view| view.sync.attached = Some(0)), "CommitsWaiting");
     assert_eq!(reason(|view| view.members[1..].iter_mut().for_each(|one| one.server = ServerStatus::Stopped)), "CommitsWaiting");

@@ -11,17 +11,17 @@ use regent_core::state::{Applied, Command, Rejection};
 use regent_core::view::MemberView;
 use regent_core::{ClusterState, EngineKind, Epoch, MemberId};
 
-use super::support::{A, B, C, Machine, NONCE, appointment, at, ballot, freeze, op, position, promoted, refused, serving};
+use super::support::{A, B, C, Harness, NONCE, at, ballot, freeze, op, position, promoted, promotion, refused, serving};
 
 fn stopped(mut state: ClusterState) -> ClusterState {
     assert_eq!(state.apply(Command::SetStopped { stopped: true }), Applied::Changed);
     state
 }
 
-/// B is the primary of a stopped cluster, and runs this demotion.
-fn stopping_primary() -> (Machine, u64) {
+/// B is the primary of a stopped cluster, and is demoting. Also returns the operation's id.
+fn stopping_primary() -> (Harness, u64) {
     let (mut b, mut state) = (promoted(), serving());
-    state.apply(Command::Appoint(appointment(&state, B, 5, &[C])));
+    state.apply(Command::Appoint(promotion(&state, B, 5, &[C])));
     let outputs = b.step(Input::State(Arc::new(stopped(state))));
     let Some((id, Op::Demote)) = op(&outputs) else { panic!("{outputs:?}") };
     assert!(!disarms(&outputs), "it may still be writable");
@@ -62,13 +62,13 @@ fn a_primary_whose_commits_may_wait_is_killed_instead() {
 
 #[test]
 fn a_server_stays_down_until_the_cluster_is_started() {
-    let mut b = Machine::alone(EngineKind::Mysql, Record::default(), &stopped(serving()));
+    let mut b = Harness::unconnected(EngineKind::Mysql, Record::default(), &stopped(serving()));
     assert_eq!(op(&b.step(Input::SupervisorUp { nonce: NONCE, running: false, armed: None, empty: false })), None);
     assert!(matches!(op(&b.step(Input::State(Arc::new(serving())))), Some((_, Op::Start))));
 }
 
 #[test]
-fn the_stop_of_an_earlier_epoch_does_not_end_a_primary() {
+fn stop_from_an_earlier_epoch_does_not_demote_the_primary() {
     assert_eq!(op(&promoted().step(Input::State(Arc::new(stopped(serving()))))), None);
 }
 
@@ -98,13 +98,13 @@ fn an_older_agent_prevents_a_stop_and_an_absent_one_does_not() {
 
 #[test]
 fn a_replica_that_is_shutting_down_is_not_promoted() {
-    let mut b = Machine::start(Record::default(), &serving());
+    let mut b = Harness::start(Record::default(), &serving());
     b.member.expect_leave();
     assert!(refused(&b.order(Order::Freeze { ballot: ballot(2, 1), epoch: Epoch(1), reach: None, forced: false })));
 }
 
 #[test]
-fn the_primary_goes_first_when_all_hosts_power_off() {
+fn primary_stops_first_when_all_hosts_power_off() {
     let state = serving();
     assert!(can_switch_over(&state, A, &[peer(B, false)]));
     assert!(!can_switch_over(&state, A, &[peer(B, true)]) && !can_switch_over(&state, A, &[]));

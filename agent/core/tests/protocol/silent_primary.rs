@@ -1,16 +1,16 @@
-//! A MySQL or MariaDB receiver is paused while its primary's host is silent, so that a freeze does not wait for a reconnect.
+//! A MySQL or MariaDB receiver is paused while the primary's host is unreachable, so that a freeze does not wait for a reconnect.
 
 use regent_core::member::{Input, Op, OpOutcome, Output, Record, Responder, ServerFacts};
 use regent_core::message::Receiver;
 use regent_core::{ClusterState, EngineKind, Epoch, Settings};
 
-use super::support::{A, Machine, ballot, facts, follow, op, serving};
+use super::support::{A, Harness, ballot, facts, follow, op, serving};
 
 const SILENT: Receiver = Receiver { connected: true, silent_ms: 1500, receives: false };
 
-pub(crate) fn replica(engine: EngineKind, tolerance_ms: u64) -> Machine {
+pub(crate) fn replica(engine: EngineKind, tolerance_ms: u64) -> Harness {
     let state = ClusterState { settings: Settings::default().with_stall_tolerance(tolerance_ms), ..serving() };
-    let mut b = Machine::of(engine, Record::default(), &state);
+    let mut b = Harness::with_engine(engine, Record::default(), &state);
     b.step(status(None));
     let (id, _) = op(&b.order(follow(ballot(2, 2), Epoch(1), A))).expect("it follows");
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
@@ -21,7 +21,7 @@ fn status(receiver: Option<Receiver>) -> Input {
     Input::Status(Box::new(ServerFacts { writable: false, receiver, ..facts(0) }))
 }
 
-pub(crate) fn silence() -> Input {
+pub(crate) fn silent_status() -> Input {
     status(Some(SILENT))
 }
 
@@ -33,10 +33,10 @@ fn probes(outputs: &[Output]) -> bool {
     outputs.iter().any(|output| matches!(output, Output::ProbePrimary(A)))
 }
 
-fn paused() -> Machine {
+fn paused() -> Harness {
     let mut b = replica(EngineKind::Mysql, 5000);
-    b.step(silence());
-    let (id, pause) = op(&b.step(probed(Responder::Nobody))).expect("it pauses");
+    b.step(silent_status());
+    let (id, pause) = op(&b.step(probed(Responder::Neither))).expect("it pauses");
     assert_eq!(pause, Op::PauseReceiver);
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     b.step(status(None));
@@ -47,7 +47,7 @@ fn paused() -> Machine {
 fn the_receiver_stays_paused_until_the_primarys_server_answers() {
     let mut b = paused();
     b.now += 60_000;
-    let outputs = b.step(probed(Responder::Nobody));
+    let outputs = b.step(probed(Responder::Neither));
     assert!(probes(&outputs) && op(&outputs).is_none());
     assert!(matches!(op(&b.step(probed(Responder::Server))), Some((_, Op::Follow { primary: A, .. }))));
 }
@@ -64,30 +64,30 @@ fn a_late_answer_does_not_restart_a_frozen_receiver() {
 fn a_primary_that_answers_or_streams_again_keeps_its_receiver() {
     for responder in [Responder::Agent, Responder::Server] {
         let mut b = replica(EngineKind::Mysql, 5000);
-        b.step(silence());
+        b.step(silent_status());
         assert_eq!(op(&b.step(probed(responder))), None);
     }
     let mut b = replica(EngineKind::Mysql, 5000);
-    b.step(silence());
+    b.step(silent_status());
     b.step(status(Some(Receiver { silent_ms: 0, ..SILENT })));
-    assert_eq!(op(&b.step(probed(Responder::Nobody))), None);
+    assert_eq!(op(&b.step(probed(Responder::Neither))), None);
 }
 
 #[test]
 fn a_silent_receiver_is_restarted_once_after_its_own_host_was_paused() {
     let mut b = replica(EngineKind::Mysql, 5000);
     b.step(Input::AgentResumed);
-    b.step(silence());
+    b.step(silent_status());
     let (id, pause) = op(&b.step(probed(Responder::Server))).expect("it pauses");
     let (id, resume) = op(&b.step(Input::OpDone { id, outcome: OpOutcome::Done })).expect("it resumes");
     assert!(matches!((pause, resume), (Op::PauseReceiver, Op::Follow { .. })));
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
-    b.step(silence());
+    b.step(silent_status());
     assert_eq!(op(&b.step(probed(Responder::Server))), None);
 }
 
 #[test]
-fn only_an_idle_silent_connection_of_a_tolerant_cluster_is_probed() {
+fn primary_is_probed_only_for_a_silent_connection_with_stall_tolerance() {
     let is_probed = |engine, tolerance_ms, receiver| probes(&replica(engine, tolerance_ms).step(status(Some(receiver))));
     assert!(is_probed(EngineKind::Mariadb, 5000, SILENT));
     assert!(!is_probed(EngineKind::Postgres, 5000, SILENT));

@@ -10,30 +10,30 @@ use regent_core::state::{Applied, Command};
 use regent_core::{ClusterState, EngineKind, Epoch, Reason, Settings};
 
 use super::silent_primary::replica;
-use super::support::{A, B, C, Machine, appointment, armed, at, facts, peer, promoted, renewal, serving};
+use super::support::{A, B, C, Harness, armed, at, facts, peer, promoted, promotion, renewal, serving};
 
 /// B serves epoch 2.
 fn state() -> ClusterState {
     let mut state = serving();
-    assert_eq!(state.apply(Command::Appoint(appointment(&state, B, 5, &[A, C]))), Applied::Changed);
+    assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 5, &[A, C]))), Applied::Changed);
     assert_eq!(state.apply(Command::Serving { member: B, epoch: Epoch(2), phases_ms: BTreeMap::new() }), Applied::Changed);
     ClusterState { settings: Settings::default().with_stall_tolerance(5000), ..state }
 }
 
-fn primary(state: ClusterState) -> Machine {
+fn primary(state: ClusterState) -> Harness {
     let mut b = promoted();
     b.step(Input::Switch { can_suspend: true, suspended: false, exempt: false });
     b.step(Input::State(Arc::new(state)));
     b
 }
 
-fn wait(b: &mut Machine, ms: u64) -> Vec<Output> {
+fn wait(b: &mut Harness, ms: u64) -> Vec<Output> {
     b.now += ms;
     b.step(Input::Tick)
 }
 
 /// Half a second passes, and the lease is renewed. `stalled` is what the replicas report.
-fn renew(b: &mut Machine, stalled: bool) -> Vec<Output> {
+fn renew(b: &mut Harness, stalled: bool) -> Vec<Output> {
     let mut outputs = wait(b, 500);
     let peers = [A, C].map(|member| PeerSummary { stalled, ..peer(member, true) }).to_vec();
     let sole_voter = b.member.state().members.len() == 1;
@@ -54,7 +54,7 @@ fn kills(outputs: &[Output]) -> bool {
 }
 
 /// After how many seconds of timed-out probes the server is killed, if within two minutes.
-fn killed_after(b: &mut Machine, kind: ProbeKind, replicas_stall: bool, commits: bool) -> Option<u64> {
+fn killed_after(b: &mut Harness, kind: ProbeKind, replicas_stall: bool, commits: bool) -> Option<u64> {
     let round = (1..240).find(|round| {
         let mut outputs = renew(b, replicas_stall);
         outputs.extend(b.step(Input::Status(Box::new(facts(9 + round * u64::from(commits))))));
@@ -82,7 +82,7 @@ fn a_shared_stall_kills_nothing_and_the_budget_restarts_when_the_replicas_recove
     assert_eq!(killed_after(&mut b, ProbeKind::Write, false, false), Some(6));
 }
 
-fn alone() -> ClusterState {
+fn single_member() -> ClusterState {
     let mut state = state();
     state.members.retain(|id, _| *id == B);
     state
@@ -90,20 +90,20 @@ fn alone() -> ClusterState {
 
 #[test]
 fn a_lone_server_is_restarted_for_a_hang_but_not_for_a_stuck_disk() {
-    assert_eq!(killed_after(&mut primary(alone()), ProbeKind::Write, false, false), Some(23));
-    let mut b = primary(alone());
+    assert_eq!(killed_after(&mut primary(single_member()), ProbeKind::Write, false, false), Some(23));
+    let mut b = primary(single_member());
     b.step(Input::DiskProbed { stalled: true });
     assert_eq!(killed_after(&mut b, ProbeKind::Write, false, false), None);
 }
 
 #[test]
-fn a_full_disk_ends_a_primary_only_if_a_replica_can_take_over() {
+fn full_disk_kills_the_primary_only_if_a_replica_can_be_promoted() {
     let is_killed = |state| {
         let mut b = primary(state);
         let full = Input::Probed { kind: ProbeKind::Write, took: Duration::ZERO, error: Some(Reason::DiskFull.tag("disk")) };
         (0..240).any(|_| kills(&renew(&mut b, false)) || kills(&b.step(full.clone())))
     };
-    assert!(is_killed(state()) && !is_killed(alone()));
+    assert!(is_killed(state()) && !is_killed(single_member()));
 }
 
 #[test]
@@ -138,8 +138,8 @@ fn a_suspended_primary_that_is_being_replaced_is_killed() {
 }
 
 #[test]
-fn a_sole_voter_is_not_fenced_and_gets_no_rival_until_it_would_be() {
-    let mut b = primary(alone());
+fn sole_voter_is_not_fenced_and_adds_a_voter_only_once_fencing_is_armed() {
+    let mut b = primary(single_member());
     let (epoch, exempt) = armed(&renew(&mut b, false)).expect("it arms");
     assert_eq!(b.member.fence(), Fence::Never);
     assert!(!kills(&wait(&mut b, 600_000)) && !b.member.is_suspended());

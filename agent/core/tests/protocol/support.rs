@@ -1,13 +1,17 @@
-//! A cluster of three, a member with what it was told, and time.
+//! Fixtures: a three-member cluster, a harness for one member, and a clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use regent_core::member::{Input, Member, MemberConfig, Op, OpOutcome, Output, Record, ServerFacts};
-use regent_core::message::{Answer, FrozenAnswer, Memory, Order, PeerSummary, Renew, RenewReply, Report, Role, ServerStatus};
+use regent_core::message::{
+    AckedWrites, Answer, FrozenAnswer, Order, PeerSummary, Renew, RenewReply, Report, Role, ServerStatus,
+};
 use regent_core::position::GtidSet;
-use regent_core::state::{Applied, AppointReason, Appointment, Command, Created, MemberInfo, SyncChange, SyncMode, Tags};
+use regent_core::state::{
+    Applied, ClusterIdentity, Command, MemberInfo, PromotionDecision, PromotionReason, SyncChange, SyncMode, Tags,
+};
 use regent_core::{Ballot, Clocks, ClusterState, Deadline, EngineKind, Epoch, MemberId, Nonce, Position, Settings, coordinator};
 
 pub(crate) const A: MemberId = MemberId(1);
@@ -34,11 +38,11 @@ pub(crate) fn position(count: u64) -> Position {
     Position::Mysql(set)
 }
 
-pub(crate) fn info(tags: Tags) -> MemberInfo {
+pub(crate) fn member_info(tags: Tags) -> MemberInfo {
     MemberInfo { database_address: "127.0.0.1:1".to_owned(), tags, ..MemberInfo::default() }
 }
 
-/// What a serving server that holds `count` transactions says.
+/// The status of a writable server with `count` transactions.
 pub(crate) fn facts(count: u64) -> ServerFacts {
     ServerFacts {
         writable: true,
@@ -59,25 +63,25 @@ pub(crate) fn facts(count: u64) -> ServerFacts {
     }
 }
 
-/// A, B and C; nobody was appointed.
+/// A cluster of A, B and C before its first promotion.
 pub(crate) fn created() -> ClusterState {
-    let members: BTreeMap<MemberId, MemberInfo> = [A, B, C].into_iter().map(|id| (id, info(Tags::default()))).collect();
-    let created = Created { name: "t".to_owned(), cluster_id: "t".to_owned(), generation: 1, engine: EngineKind::Mysql };
+    let members: BTreeMap<MemberId, MemberInfo> = [A, B, C].into_iter().map(|id| (id, member_info(Tags::default()))).collect();
+    let created = ClusterIdentity { name: "t".to_owned(), cluster_id: "t".to_owned(), generation: 1, engine: EngineKind::Mysql };
     let mut state = ClusterState::default();
     assert_eq!(state.apply(Command::Create { created, settings: Settings::fast(), members }), Applied::Changed);
     state
 }
 
-pub(crate) fn appointment(state: &ClusterState, member: MemberId, held: u64, answered: &[MemberId]) -> Appointment {
-    Appointment {
+pub(crate) fn promotion(state: &ClusterState, member: MemberId, count: u64, replied: &[MemberId]) -> PromotionDecision {
+    PromotionDecision {
         member,
         epoch: state.epoch,
         sync_version: state.sync.version,
-        floor: position(held),
+        floor: position(count),
         origin: ORIGIN.to_owned(),
         system_id: String::new(),
-        answered: answered.iter().copied().collect(),
-        reason: AppointReason::Crash,
+        answered: replied.iter().copied().collect(),
+        reason: PromotionReason::Crash,
         why: "crash".to_owned(),
         in_vain: 0,
         at_ms: 0,
@@ -91,7 +95,7 @@ pub(crate) fn appointment(state: &ClusterState, member: MemberId, held: u64, ans
 /// A serves epoch 1, B and C are in the sync set, one acknowledgement is waited for.
 pub(crate) fn serving() -> ClusterState {
     let mut state = created();
-    let first = appointment(&state, A, 0, &[]);
+    let first = promotion(&state, A, 0, &[]);
     assert_eq!(state.apply(Command::Appoint(first)), Applied::Changed);
     assert_eq!(state.apply(Command::Serving { member: A, epoch: Epoch(1), phases_ms: BTreeMap::new() }), Applied::Changed);
     assert_eq!(state.sync.members, BTreeSet::from([B, C]));
@@ -113,7 +117,7 @@ pub(crate) fn set_members(state: &mut ClusterState, members: &[MemberId]) {
     assert_eq!(state.apply(Command::SetSync(change)), Applied::Changed);
 }
 
-/// What member `from` of [`serving`] tells in a renewal.
+/// The lease renewal of member `from` in [`serving`].
 pub(crate) fn renew(from: MemberId, leaving: bool) -> Box<Renew> {
     let role = if from == A { Role::Primary } else { Role::Replica };
     let report = Report {
@@ -128,32 +132,32 @@ pub(crate) fn renew(from: MemberId, leaving: bool) -> Box<Renew> {
     Box::new(Renew { from, incarnation: 1, request: 1, nonce: Some(NONCE), lease_for, report })
 }
 
-/// A member and what it wrote last.
-pub(crate) struct Machine {
+/// A member state machine with its last persisted record and its clock.
+pub(crate) struct Harness {
     pub(crate) member: Member,
     pub(crate) durable: Record,
     pub(crate) now: u64,
 }
 
-impl Machine {
+impl Harness {
     /// B, its agent just started, its server found running under the supervisor.
     pub(crate) fn start(record: Record, state: &ClusterState) -> Self {
-        Self::of(EngineKind::Mysql, record, state)
+        Self::with_engine(EngineKind::Mysql, record, state)
     }
 
     /// The same with a server of `engine`.
-    pub(crate) fn of(engine: EngineKind, record: Record, state: &ClusterState) -> Self {
-        let mut machine = Self::alone(engine, record, state);
+    pub(crate) fn with_engine(engine: EngineKind, record: Record, state: &ClusterState) -> Self {
+        let mut machine = Self::unconnected(engine, record, state);
         machine.step(Input::SupervisorUp { nonce: NONCE, running: true, armed: None, empty: false });
         machine
     }
 
-    /// Its supervisor was not reached yet.
-    pub(crate) fn alone(engine: EngineKind, record: Record, state: &ClusterState) -> Self {
+    /// B before it has connected to its supervisor.
+    pub(crate) fn unconnected(engine: EngineKind, record: Record, state: &ClusterState) -> Self {
         Self::booted(1, engine, record, state)
     }
 
-    /// The same after the machine's start number `boot`.
+    /// The same on a machine with boot id `boot`.
     pub(crate) fn booted(boot: u64, engine: EngineKind, record: Record, state: &ClusterState) -> Self {
         let config = MemberConfig {
             id: B,
@@ -169,13 +173,13 @@ impl Machine {
         machine
     }
 
-    /// One event; nothing is written until [`Machine::sync`].
+    /// Handles one input. Nothing is persisted until [`Harness::sync`].
     pub(crate) fn step(&mut self, input: Input) -> Vec<Output> {
         self.now += 1;
         self.member.step(at(self.now), input)
     }
 
-    /// Writes the newest record that is asked for.
+    /// Persists the newest record in `outputs`.
     pub(crate) fn sync(&mut self, outputs: &[Output]) -> Vec<Output> {
         let newest = outputs.iter().rev().find_map(|output| match output {
             Output::Persist { seq, record } => Some((*seq, record.clone())),
@@ -186,41 +190,33 @@ impl Machine {
         self.step(Input::Persisted { seq })
     }
 
-    /// An order, written as soon as it asks for that.
+    /// Delivers an order, and persists the resulting record.
     pub(crate) fn order(&mut self, order: Order) -> Vec<Output> {
         let mut outputs = self.step(Input::Order { token: 1, order });
         outputs.extend(self.sync(&outputs.clone()));
         outputs
     }
 
-    /// Freezes by `ballot` for `epoch`, holding `count` transactions; returns the answer.
-    pub(crate) fn freeze(&mut self, by: Ballot, epoch: Epoch, count: u64) -> Option<Answer> {
-        let outputs = self.order(Order::Freeze { ballot: by, epoch, reach: None, forced: false });
+    /// Freezes the member at `count` transactions, and returns its reply.
+    pub(crate) fn freeze(&mut self, ballot: Ballot, epoch: Epoch, count: u64) -> Option<Answer> {
+        let outputs = self.order(Order::Freeze { ballot, epoch, reach: None, forced: false });
         let id = op(&outputs).map(|(id, _)| id)?;
-        answer(&self.step(Input::OpDone { id, outcome: held(count) }))
+        answer(&self.step(Input::OpDone { id, outcome: ready_at(count) }))
     }
 }
 
-/// A server that was started or frozen, and can be promoted.
-pub(crate) fn held(count: u64) -> OpOutcome {
+/// The outcome of a start or freeze: the server has `count` transactions and can be promoted.
+pub(crate) fn ready_at(count: u64) -> OpOutcome {
     OpOutcome::Held { position: position(count), origin: String::new(), system_id: String::new(), unfit: None }
 }
 
-/// An order to follow a primary of another history.
-pub(crate) fn parted() -> OpOutcome {
+/// The outcome of following a primary from which the member has diverged.
+pub(crate) fn diverged() -> OpOutcome {
     OpOutcome::Failed { reason: "holds more than the primary".to_owned(), refused: false, diverged: true, unknown: false }
 }
 
-pub(crate) fn follow(by: Ballot, epoch: Epoch, primary: MemberId) -> Order {
-    Order::Follow {
-        ballot: by,
-        epoch,
-        primary,
-        sync_version: 1,
-        in_sync_set: true,
-        primary_holds: Some(position(0)),
-        donor: None,
-    }
+pub(crate) fn follow(ballot: Ballot, epoch: Epoch, primary: MemberId) -> Order {
+    Order::Follow { ballot, epoch, primary, sync_version: 1, in_sync_set: true, primary_holds: Some(position(0)), donor: None }
 }
 
 pub(crate) fn answer(outputs: &[Output]) -> Option<Answer> {
@@ -241,7 +237,7 @@ pub(crate) fn refused(outputs: &[Output]) -> bool {
     matches!(answer(outputs), Some(Answer::Refused { .. }))
 }
 
-/// The request by which B asks for the lease of epoch 2.
+/// The id of B's lease request for epoch 2.
 pub(crate) fn renewal(outputs: &[Output]) -> Option<u64> {
     outputs.iter().find_map(|output| match output {
         Output::Renew(renew) if renew.lease_for == Some(Epoch(2)) => Some(renew.request),
@@ -254,13 +250,13 @@ pub(crate) fn freeze(output: &coordinator::Output) -> Option<Ballot> {
     if let coordinator::Output::Send { order: Order::Freeze { ballot, .. }, .. } = output { Some(*ballot) } else { None }
 }
 
-/// The quorum rounds that a leader begins.
+/// The ids of the Raft read-index rounds in `outputs`.
 pub(crate) fn reads(outputs: &[coordinator::Output]) -> Vec<u64> {
     let read = |output: &coordinator::Output| if let coordinator::Output::Read { id } = output { Some(*id) } else { None };
     outputs.iter().filter_map(read).collect()
 }
 
-/// The answer of a replica of epoch 1 that holds nine transactions.
+/// The freeze reply of a replica in epoch 1 with nine transactions.
 pub(crate) fn frozen(ballot: Ballot) -> FrozenAnswer {
     FrozenAnswer {
         ballot,
@@ -268,7 +264,7 @@ pub(crate) fn frozen(ballot: Ballot) -> FrozenAnswer {
         position: position(9),
         origin: String::new(),
         unfit: None,
-        memory: Memory::Whole,
+        memory: AckedWrites::Whole,
         received: None,
         life: None,
         lives: None,
@@ -276,7 +272,7 @@ pub(crate) fn frozen(ballot: Ballot) -> FrozenAnswer {
     }
 }
 
-/// What B hears of a replica that holds nine transactions.
+/// The summary that B receives about a replica with nine transactions.
 pub(crate) fn peer(member: MemberId, acknowledges: bool) -> PeerSummary {
     PeerSummary {
         member,
@@ -289,31 +285,31 @@ pub(crate) fn peer(member: MemberId, acknowledges: bool) -> PeerSummary {
         lag_ms: Some(0),
         unapplied: None,
         receives: false,
-        memory: Memory::Whole,
+        memory: AckedWrites::Whole,
         wrong: false,
         stalled: false,
     }
 }
 
-/// Orders B to serve epoch 2; returns the lease that it asks for.
-pub(crate) fn granted(b: &mut Machine) -> Option<Input> {
+/// Orders B to serve epoch 2, and returns the grant for its lease request.
+pub(crate) fn lease_grant(b: &mut Harness) -> Option<Input> {
     let mut outputs = b.order(promote(3, Epoch(2)));
     outputs.extend(b.step(Input::Tick));
     let request = renewal(&outputs)?;
     Some(Input::Renewed(RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 1000, peers: Vec::new(), sole_voter: false }))
 }
 
-/// Promotes under a lease that its switch has taken; returns the operation.
-pub(crate) fn leased(b: &mut Machine) -> Option<(u64, Op)> {
-    let grant = granted(b)?;
+/// Grants a lease and arms the dead-man's switch. Returns the promote operation.
+pub(crate) fn start_promotion(b: &mut Harness) -> Option<(u64, Op)> {
+    let grant = lease_grant(b)?;
     let (epoch, deadline) = armed(&b.step(grant))?;
     op(&b.step(Input::Armed { epoch, deadline, ok: true }))
 }
 
 /// B, which serves epoch 2.
-pub(crate) fn promoted() -> Machine {
-    let mut b = Machine::start(Record::default(), &serving());
-    let (id, _) = leased(&mut b).expect("it promotes");
+pub(crate) fn promoted() -> Harness {
+    let mut b = Harness::start(Record::default(), &serving());
+    let (id, _) = start_promotion(&mut b).expect("it promotes");
     b.step(Input::OpDone { id, outcome: OpOutcome::Done });
     b
 }
@@ -351,9 +347,9 @@ macro_rules! variants {
 }
 pub(crate) use variants;
 
-/// Fails with what no row has shown.
+/// Asserts that the table rows cover every variant.
 #[track_caller]
-pub(crate) fn all_seen(all: &[&str], seen: &BTreeSet<&str>) {
-    let missing: Vec<_> = all.iter().filter(|name| !seen.contains(*name)).collect();
+pub(crate) fn assert_covered(all: &[&str], covered: &BTreeSet<&str>) {
+    let missing: Vec<_> = all.iter().filter(|name| !covered.contains(*name)).collect();
     assert!(missing.is_empty(), "no row shows {missing:?}");
 }

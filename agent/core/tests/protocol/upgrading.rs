@@ -1,21 +1,21 @@
-//! Servers of different versions in one cluster, and clocks that differ.
+//! Mixed server versions in one cluster, and clock skew.
 
 use std::sync::Arc;
 
 use regent_core::coordinator::{Coordinator, Input, Output};
 use regent_core::member::{self, ServerFacts};
 use regent_core::message::{Answer, FrozenAnswer, Order, Receiver, Renew, RenewReply, Report, Role, ServerStatus};
-use regent_core::state::{Appointment, Command};
+use regent_core::state::{Command, PromotionDecision};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{Ballot, EngineKind, Epoch, MemberId};
 
-use super::support::{A, B, C, Machine, NONCE, at, facts, follow, frozen, op, position, serving};
+use super::support::{A, B, C, Harness, NONCE, at, facts, follow, frozen, op, position, serving};
 
 const OLD: &str = "8.4.5";
 const NEW: &str = "9.7.0";
 
-/// A's server ends while B and C hold `held`; A's comes back after `back` ms. Who is appointed, and when.
-fn after_a_crash(versions: [&str; 3], held: [u64; 2], back: u64) -> (u64, Appointment) {
+/// A's server crashes and returns after `down_ms`. B and C have `counts` transactions. Returns the promotion and its time.
+fn after_a_crash(versions: [&str; 3], counts: [u64; 2], down_ms: u64) -> (u64, PromotionDecision) {
     let mut coordinator = Coordinator::new(C, 5, Arc::new(serving()), at(0));
     for ms in (0..20_000).step_by(50) {
         let mut outputs = coordinator.step(at(ms), Input::Tick { wall_ms: 0 });
@@ -23,11 +23,11 @@ fn after_a_crash(versions: [&str; 3], held: [u64; 2], back: u64) -> (u64, Appoin
             let replica = member != A;
             let receiver = replica.then_some(Receiver { connected: true, silent_ms: 0, receives: false });
             let report = Report {
-                server: if replica || ms >= back { ServerStatus::Running } else { ServerStatus::Starting },
+                server: if replica || ms >= down_ms { ServerStatus::Running } else { ServerStatus::Starting },
                 role: if replica { Role::Replica } else { Role::Detached },
                 epoch: Epoch(1),
                 vacated: Epoch(u64::from(!replica)),
-                position: (replica || ms >= back).then(|| position(9)),
+                position: (replica || ms >= down_ms).then(|| position(9)),
                 version: version.to_owned(),
                 receiver,
                 ..Report::default()
@@ -43,15 +43,15 @@ fn after_a_crash(versions: [&str; 3], held: [u64; 2], back: u64) -> (u64, Appoin
             })
             .collect();
         for (to, ballot) in freezes {
-            let answer = FrozenAnswer { position: position(held[usize::from(to == C)]), ..frozen(ballot) };
+            let answer = FrozenAnswer { position: position(counts[usize::from(to == C)]), ..frozen(ballot) };
             let answer = Some(Answer::Frozen(Box::new(answer)));
             outputs.extend(coordinator.step(at(ms), Input::Answered { from: to, ballot, answer }));
         }
         for output in outputs {
             if let Output::Propose { proposal, .. } = output
-                && let Command::Appoint(appointment) = *proposal
+                && let Command::Appoint(decision) = *proposal
             {
-                return (ms, appointment);
+                return (ms, decision);
             }
         }
     }
@@ -59,27 +59,27 @@ fn after_a_crash(versions: [&str; 3], held: [u64; 2], back: u64) -> (u64, Appoin
 }
 
 #[test]
-fn a_failover_puts_no_newer_server_over_a_replica_that_could_not_follow_it() {
-    let (ms, appointment) = after_a_crash([OLD, NEW, OLD], [9, 9], 1_000);
-    assert_eq!((appointment.member, ms < 500), (C, true), "the older one, at once");
-    let (_, appointment) = after_a_crash([OLD, NEW, OLD], [9, 8], 1_000);
-    assert_eq!(appointment.member, A, "only the newer one holds everything: the former primary is back in a moment");
-    let (ms, appointment) = after_a_crash([OLD, NEW, OLD], [9, 8], 60_000);
-    assert_eq!((appointment.member, ms > 9_000), (B, true), "nobody else holds everything");
-    assert!(appointment.why.contains("m3 (8.4.5) cannot replicate from m2 (9.7.0): upgrade m3 next"), "{}", appointment.why);
+fn failover_avoids_a_version_that_another_replica_cannot_follow() {
+    let (ms, decision) = after_a_crash([OLD, NEW, OLD], [9, 9], 1_000);
+    assert_eq!((decision.member, ms < 500), (C, true), "the older one, at once");
+    let (_, decision) = after_a_crash([OLD, NEW, OLD], [9, 8], 1_000);
+    assert_eq!(decision.member, A, "only the newer one holds everything: the former primary is back in a moment");
+    let (ms, decision) = after_a_crash([OLD, NEW, OLD], [9, 8], 60_000);
+    assert_eq!((decision.member, ms > 9_000), (B, true), "nobody else holds everything");
+    assert!(decision.why.contains("m3 (8.4.5) cannot replicate from m2 (9.7.0): upgrade m3 next"), "{}", decision.why);
 }
 
 #[test]
-fn the_last_step_of_an_upgrade_and_members_of_unknown_version_wait_for_nothing() {
+fn failover_is_immediate_if_replica_versions_are_equal_or_unknown() {
     for versions in [[OLD, NEW, NEW], [NEW, NEW, NEW], ["", NEW, ""], ["", "", ""]] {
-        let (ms, appointment) = after_a_crash(versions, [9, 8], 1_000);
-        assert_eq!((appointment.member, ms < 500), (B, true), "{versions:?}");
-        assert!(!appointment.why.contains("cannot replicate from"), "{}", appointment.why);
+        let (ms, decision) = after_a_crash(versions, [9, 8], 1_000);
+        assert_eq!((decision.member, ms < 500), (B, true), "{versions:?}");
+        assert!(!decision.why.contains("cannot replicate from"), "{}", decision.why);
     }
 }
 
 #[test]
-fn a_switchover_that_would_leave_a_replica_behind_is_refused_with_the_order_of_the_upgrade() {
+fn switchover_that_strands_an_older_replica_is_refused_with_upgrade_advice() {
     let view = |versions: [&str; 3]| {
         let member = |(id, version): (u64, &str)| MemberView {
             id: MemberId(id),
@@ -91,23 +91,23 @@ fn a_switchover_that_would_leave_a_replica_behind_is_refused_with_the_order_of_t
         let members = (1..).zip(versions).map(member).collect();
         ClusterView { engine: Some(EngineKind::Mysql), primary: Some(A), members, ..ClusterView::default() }
     };
-    let behind = view([OLD, NEW, OLD]).left_behind(Some(B)).expect("m3 could not follow");
-    assert!(behind.contains("m3 runs 8.4.5") && behind.contains("upgrade m3 first"), "{behind}");
-    assert_eq!(view([OLD, NEW, OLD]).left_behind(Some(C)), None);
-    assert_eq!(view([OLD, NEW, OLD]).left_behind(None), None, "m3 is taken");
-    assert_eq!(view([OLD, NEW, NEW]).left_behind(Some(B)), None, "the primary is upgraded last");
-    assert_eq!(view([OLD, NEW, ""]).left_behind(Some(B)), None, "an older agent does not tell");
+    let obstacle = view([OLD, NEW, OLD]).version_obstacle(Some(B)).expect("m3 could not follow");
+    assert!(obstacle.contains("m3 runs 8.4.5") && obstacle.contains("upgrade m3 first"), "{obstacle}");
+    assert_eq!(view([OLD, NEW, OLD]).version_obstacle(Some(C)), None);
+    assert_eq!(view([OLD, NEW, OLD]).version_obstacle(None), None, "m3 is taken");
+    assert_eq!(view([OLD, NEW, NEW]).version_obstacle(Some(B)), None, "the primary is upgraded last");
+    assert_eq!(view([OLD, NEW, ""]).version_obstacle(Some(B)), None, "an older agent does not tell");
 }
 
-/// Its clock is five minutes ahead: whatever it has yet to apply looks as old.
+/// The replica's clock is five minutes ahead, so every unapplied transaction looks that old.
 #[test]
-fn a_replica_that_had_applied_everything_a_moment_ago_is_not_minutes_behind_whatever_the_clocks_say() {
-    let mut b = Machine::start(member::Record::default(), &serving());
+fn clock_skew_does_not_inflate_the_lag_of_a_recently_caught_up_replica() {
+    let mut b = Harness::start(member::Record::default(), &serving());
     let mut outputs = b.order(follow(Ballot { term: 5, attempt: 1 }, Epoch(1), A));
     outputs.extend(b.step(member::Input::Tick));
     let (id, _) = op(&outputs).expect("it follows");
     b.step(member::Input::OpDone { id, outcome: member::OpOutcome::Done });
-    let mut lag_after = |ms: u64, lag_ms: u64, held: u64, connected: bool| {
+    let mut lag_after = |ms: u64, lag_ms: u64, count: u64, connected: bool| {
         b.now += ms;
         let primary_holds = Some(position(9));
         b.step(member::Input::Renewed(RenewReply::Noted {
@@ -119,7 +119,7 @@ fn a_replica_that_had_applied_everything_a_moment_ago_is_not_minutes_behind_what
             writable_ago_ms: None,
         }));
         let receiver = Some(Receiver { connected, silent_ms: 0, receives: false });
-        let facts = ServerFacts { writable: false, receiver, lag_ms, ..facts(held) };
+        let facts = ServerFacts { writable: false, receiver, lag_ms, ..facts(count) };
         b.step(member::Input::Status(Box::new(facts)));
         b.member.report(at(b.now)).lag_ms.expect("a lag")
     };

@@ -18,9 +18,9 @@ use crate::failure::Failure;
 use crate::journal::{Agent, agents};
 
 /// An agent gives up on a change after 10 s.
-const CHANGE: Duration = Duration::from_secs(11);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(11);
 /// An agent waits up to 1.5 s for the Raft leader's view.
-const STATUS: Duration = Duration::from_millis(2500);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(2500);
 
 pub(super) struct Gateway {
     pub(super) cluster: String,
@@ -38,7 +38,7 @@ impl Gateway {
 
     /// Asks all members at once, so that a login needs only one of them.
     pub(super) async fn identify(&self, client: &Client) -> Result<Identity, Failure> {
-        let clients: Vec<Client> = self.agents().iter().map(|agent| client.to(&[&agent.api_address])).collect();
+        let clients: Vec<Client> = self.agents().iter().map(|agent| client.for_members(&[&agent.api_address])).collect();
         let mut replies: FuturesUnordered<_> = clients.iter().map(|client| client.get::<Identity>("/whoami")).collect();
         let mut failure = Failure::Unreachable("the cluster has no members yet".to_owned());
         while let Some(reply) = replies.next().await {
@@ -62,15 +62,15 @@ impl Gateway {
         let agent = self.agents().into_iter().find(|agent| agent.name == member);
         let address = agent.ok_or_else(|| Failure::Usage(format!("there is no member '{member}'")))?.api_address;
         if method != Method::GET {
-            return client.patient(CHANGE).forward(&address, method, path, Some(body)).await;
+            return client.with_min_timeout(CHANGE_TIMEOUT).forward(&address, method, path, Some(body)).await;
         }
         let reply = client.forward(&address, method, path, None);
         if path != "/cluster" {
             return reply.await;
         }
-        let (status, mut reply) = timeout(STATUS, reply)
+        let (status, mut reply) = timeout(STATUS_TIMEOUT, reply)
             .await
-            .map_err(|_| Failure::Unreachable(format!("{address}: no answer within {STATUS:?}")))??;
+            .map_err(|_| Failure::Unreachable(format!("{address}: no answer within {STATUS_TIMEOUT:?}")))??;
         let Some(view) = ClusterView::deserialize(&reply).ok().filter(|_| reply.is_object()) else { return Ok((status, reply)) };
         // An older agent does not send it.
         reply["serving"] = serde_json::json!(Serving::of(&view));

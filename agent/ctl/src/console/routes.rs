@@ -40,13 +40,15 @@ impl Console {
         let code = match gateway.identify(&client).await {
             Ok(identity) => Some(sessions.invite(Session { identity, client: client.clone() })),
             Err(Failure::Denied(_)) => None,
-            Err(Failure::Refused(why)) => return Err(Failure::Refused(format!("the agents are too old for the console: {why}"))),
+            Err(Failure::Refused(reason)) => {
+                return Err(Failure::Refused(format!("the agents are too old for the console: {reason}")));
+            }
             Err(failure) => return Err(failure),
         };
         Ok((Self { client, gateway, sessions: Mutex::new(sessions) }, code))
     }
 
-    pub(super) async fn answer(&self, request: Request<Incoming>) -> Reply {
+    pub(super) async fn handle(&self, request: Request<Incoming>) -> Reply {
         let (head, body) = request.into_parts();
         if !is_local(&head.headers) {
             return error_reply(StatusCode::FORBIDDEN, "open the console as 127.0.0.1 or localhost");
@@ -83,8 +85,8 @@ impl Console {
                 session.map(|_| json!({ "cluster": self.gateway.cluster, "members": self.gateway.agents() }))?
             }
             ("GET", ["api", page @ ("audit" | "report")]) => return self.read_journals(&session?, head, page).await,
-            ("GET" | "POST", ["api", "members", member, below]) => {
-                let target = head.uri.query().map_or_else(|| format!("/{below}"), |query| format!("/{below}?{query}"));
+            ("GET" | "POST", ["api", "members", member, subpath]) => {
+                let target = head.uri.query().map_or_else(|| format!("/{subpath}"), |query| format!("/{subpath}?{query}"));
                 let member = percent_decode_str(member).decode_utf8_lossy();
                 let (status, value) = self.gateway.forward(&session?.client, &member, &head.method, &target, &body).await?;
                 return Ok(json_reply(status, &value));
@@ -111,9 +113,9 @@ impl Console {
     }
 
     async fn read_journals(&self, session: &Session, head: &Parts, page: &str) -> Result<Reply, Failure> {
-        let (query, asked_ms) = (Query::parse(page, head.uri.query().unwrap_or_default()).map_err(Failure::Usage)?, now_ms());
+        let (query, requested_ms) = (Query::parse(page, head.uri.query().unwrap_or_default()).map_err(Failure::Usage)?, now_ms());
         let journals = collect(&session.client, &self.gateway.agents(), query.period.start).await?;
-        let (media_type, body) = query.answer(journals, asked_ms);
+        let (media_type, body) = query.answer(journals, requested_ms);
         Ok(reply(StatusCode::OK, media_type, body))
     }
 
@@ -122,7 +124,7 @@ impl Console {
     }
 }
 
-/// Refuses DNS rebinding and other sites' requests. The port is free, because an SSH tunnel may change it.
+/// Refuses DNS rebinding and cross-site requests. Any port is allowed, because an SSH tunnel may change it.
 fn is_local(headers: &HeaderMap) -> bool {
     let Some(host) = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok()) else { return false };
     matches!(host.host(), "127.0.0.1" | "localhost" | "[::1]")

@@ -27,7 +27,7 @@ pub(super) struct Sessions {
     invitation: Option<(String, Session)>,
 }
 
-fn is_same(secret: &str, given: &str) -> bool {
+fn secret_matches(secret: &str, given: &str) -> bool {
     secret.as_bytes().ct_eq(given.as_bytes()).into()
 }
 
@@ -42,7 +42,7 @@ impl Sessions {
     }
 
     pub(super) fn redeem(&mut self, given: &str) -> Option<Session> {
-        self.invitation.take_if(|(code, _)| is_same(code, given)).map(|(_, session)| session)
+        self.invitation.take_if(|(code, _)| secret_matches(code, given)).map(|(_, session)| session)
     }
 
     /// Returns the session's ID.
@@ -54,11 +54,11 @@ impl Sessions {
     }
 
     pub(super) fn find(&mut self, given: &str) -> Option<Session> {
-        self.open.retain(|(_, began, _)| began.elapsed() < self.lifetime);
-        self.open.iter().find(|(id, ..)| is_same(id, given)).map(|(.., session)| session.clone())
+        self.open.retain(|(_, started, _)| started.elapsed() < self.lifetime);
+        self.open.iter().find(|(id, ..)| secret_matches(id, given)).map(|(.., session)| session.clone())
     }
 
     pub(super) fn end(&mut self, given: &str) {
-        self.open.retain(|(id, ..)| !is_same(id, given));
+        self.open.retain(|(id, ..)| !secret_matches(id, given));
     }
 }

@@ -21,16 +21,16 @@ use crate::client::Client;
 use crate::failure::Failure;
 use crate::journal::now_ms;
 
-const JOURNAL_MS: u64 = 7 * 86_400_000;
+const JOURNAL_PERIOD_MS: u64 = 7 * 86_400_000;
 /// These need no token, so a Kubernetes user who may not read the cluster's Secret still gets them.
-const PUBLIC: [(&str, &str); 5] = [
+const PUBLIC_FILES: [(&str, &str); 5] = [
     ("status.json", "/patroni"),
     ("cluster.json", "/cluster"),
     ("settings.json", "/config"),
     ("backups.json", "/backups"),
     ("metrics.txt", "/metrics"),
 ];
-const PRIVATE: [(&str, &str); 4] = [
+const PRIVATE_FILES: [(&str, &str); 4] = [
     ("resources.json", "/resources"),
     ("notifications.json", "/notifications"),
     ("journal.json", "/journal"),
@@ -50,7 +50,7 @@ pub(super) async fn write(path: &Path, client: &Client, facts: &Facts, report: &
     for (name, content) in join_all(facts.members().map(|member| collect(client, facts, member))).await.into_iter().flatten() {
         match content {
             Ok(content) => files.push((name, content)),
-            Err(why) => drop(missing.insert(name, why.to_string().into())),
+            Err(error) => drop(missing.insert(name, error.to_string().into())),
         }
     }
     let manifest = json!({ "regentctl": env!("CARGO_PKG_VERSION"), "commit": env!("BUILD_COMMIT"), "created": jiff::Timestamp::now(), "missing": missing });
@@ -66,7 +66,7 @@ pub(super) async fn write(path: &Path, client: &Client, facts: &Facts, report: &
 
 async fn collect(client: &Client, facts: &Facts, member: &MemberView) -> Vec<(String, Fact<String>)> {
     let authenticated = &client.authenticated();
-    let requests = PUBLIC.map(|file| (client, file)).into_iter().chain(PRIVATE.map(|file| (authenticated, file)));
+    let requests = PUBLIC_FILES.map(|file| (client, file)).into_iter().chain(PRIVATE_FILES.map(|file| (authenticated, file)));
     let files = requests.map(async |(client, (name, path))| {
         let content = async { read(client, &facts.agent(member)?.address, path).await };
         // Unlike a name, an ID is unique and safe in a path.
@@ -84,7 +84,7 @@ async fn read(client: &Client, address: &str, path: &str) -> Fact<String> {
         }
         "/journal" => {
             let page = |path: String| async move { parse(get(client, address, &path).await) };
-            let entries = read_pages(now_ms().saturating_sub(JOURNAL_MS), page).await?;
+            let entries = read_pages(now_ms().saturating_sub(JOURNAL_PERIOD_MS), page).await?;
             let entries = entries.ok_or_else(|| Missing::BadReply("the journal has too many pages".to_owned()))?;
             pretty(entries.into_iter().map(without_input).collect())
         }
@@ -118,6 +118,6 @@ fn pack(file: std::fs::File, files: &[(String, String)]) -> io::Result<()> {
     archive.into_inner()?.finish()?.sync_all()
 }
 
-fn cannot_write(path: &Path, why: &dyn std::fmt::Display) -> Failure {
-    Failure::Usage(format!("cannot write the support bundle {}: {why}: pass another file to --bundle", path.display()))
+fn cannot_write(path: &Path, error: &dyn std::fmt::Display) -> Failure {
+    Failure::Usage(format!("cannot write the support bundle {}: {error}: pass another file to --bundle", path.display()))
 }

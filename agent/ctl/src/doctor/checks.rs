@@ -61,7 +61,7 @@ pub(super) fn run(facts: &Facts) -> Report {
                 add(name, None, Ok(vec![skipped("the cluster is stopped")]));
             }
             (Some(view), Check::Cluster(check)) => add(name, None, check(facts, view)),
-            (Some(_), Check::EachMember(check)) => facts.members().for_each(|one| add(name, Some(one), check(facts, one))),
+            (Some(_), Check::EachMember(check)) => facts.members().for_each(|each| add(name, Some(each), check(facts, each))),
         }
     }
     findings.dedup_by(|a, b| (a.check, &a.member, &a.verdict.message) == (b.check, &b.member, &b.verdict.message));
@@ -72,7 +72,7 @@ pub(super) fn run(facts: &Facts) -> Report {
 /// Problems at addresses that cannot be attributed to a member.
 fn addresses(facts: &Facts) -> Vec<Verdict> {
     let problems = facts.agents.iter().filter_map(|agent| match &agent.cluster {
-        Err(why) if facts.cluster.is_none() => Some(failed(format!("no status from {}: {why}", agent.address), START_AGENT)),
+        Err(error) if facts.cluster.is_none() => Some(failed(format!("no status from {}: {error}", agent.address), START_AGENT)),
         Ok(view) if facts.is_foreign(agent) => Some(failed(
             format!("{} belongs to another cluster: {} ({})", agent.address, view.name, view.cluster_id),
             "Correct the address. If that host should be a member, keep clients away from it: it has separate data.",
@@ -96,10 +96,10 @@ fn is_witness(member: &MemberView) -> bool {
 }
 
 fn is_standby(view: &ClusterView) -> bool {
-    view.primary.is_some_and(|id| id.is_outside())
+    view.primary.is_some_and(|id| id.is_source())
 }
 
 /// `12 min`, `3 days`.
-fn span(ms: u64) -> String {
-    crate::backup::age(jiff::SignedDuration::from_millis(i64::try_from(ms).unwrap_or(i64::MAX)))
+fn format_span(ms: u64) -> String {
+    crate::backup::format_age(jiff::SignedDuration::from_millis(i64::try_from(ms).unwrap_or(i64::MAX)))
 }

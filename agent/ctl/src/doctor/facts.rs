@@ -1,4 +1,4 @@
-//! Everything that the checks may look at. A fact that could not be read carries the reason.
+//! The input of the checks. A fact that could not be read carries the reason.
 
 use regent_access::address_rules::AddressRules;
 use regent_core::backup::BackupStatus;
@@ -24,9 +24,9 @@ pub(super) enum Missing {
 pub(super) struct Facts {
     /// This machine's clock, in Unix milliseconds.
     pub(super) now_ms: i64,
-    /// The best informed agent's view. `None` if no agent responded.
+    /// The most current view among the agents. `None` if no agent responded.
     pub(super) cluster: Option<ClusterView>,
-    /// One for each address that was asked.
+    /// One for each address that was queried.
     pub(super) agents: Vec<Agent>,
     /// `None` if the members' network is out of reach, as through `kubectl`.
     pub(super) ports: Option<Vec<Port>>,
@@ -83,43 +83,43 @@ pub(super) struct Port {
 impl Facts {
     /// The source server of a migration or standby cluster is listed like a member, but has no agent and is never contacted.
     pub(super) fn members(&self) -> impl Iterator<Item = &MemberView> {
-        self.cluster.iter().flat_map(|view| &view.members).filter(|member| !member.id.is_outside())
+        self.cluster.iter().flat_map(|view| &view.members).filter(|member| !member.id.is_source())
     }
 
     /// Whether `agent` belongs to another cluster.
     pub(super) fn is_foreign(&self, agent: &Agent) -> bool {
         let views = agent.cluster.as_ref().ok().zip(self.cluster.as_ref());
-        views.is_some_and(|(its, ours)| !its.cluster_id.is_empty() && its.cluster_id != ours.cluster_id)
+        views.is_some_and(|(other, main)| !other.cluster_id.is_empty() && other.cluster_id != main.cluster_id)
     }
 
     /// The agent that identified itself as `member`, at any address.
     pub(super) fn agent(&self, member: &MemberView) -> Fact<&Agent> {
-        let is_it = |agent: &&Agent| agent.own.as_ref().is_ok_and(|own| own.member.id == member.id) && !self.is_foreign(agent);
-        self.agents.iter().find(is_it).ok_or_else(|| {
-            let asked = self.agents.iter().find(|agent| agent.address == member.api_address);
-            let error = asked.and_then(|agent| agent.own.as_ref().err().cloned());
+        let is_match = |agent: &&Agent| agent.own.as_ref().is_ok_and(|own| own.member.id == member.id) && !self.is_foreign(agent);
+        self.agents.iter().find(is_match).ok_or_else(|| {
+            let at_address = self.agents.iter().find(|agent| agent.address == member.api_address);
+            let error = at_address.and_then(|agent| agent.own.as_ref().err().cloned());
             error.unwrap_or_else(|| Missing::Unreachable("another agent answers at its address".to_owned()))
         })
     }
 
     /// One fact from the agent of `member`.
-    pub(super) fn of<T>(&self, member: &MemberView, fact: impl Fn(&Agent) -> &Fact<T>) -> Fact<&T> {
+    pub(super) fn get<T>(&self, member: &MemberView, fact: impl Fn(&Agent) -> &Fact<T>) -> Fact<&T> {
         fact(self.agent(member)?).as_ref().map_err(Clone::clone)
     }
 
-    /// What `member` says about itself. The Raft leader keeps showing the last report of a member that is gone.
-    pub(super) fn own(&self, member: &MemberView) -> Fact<&MemberView> {
-        Ok(&self.of(member, |agent| &agent.own)?.member)
+    /// The status that `member` itself reports. The Raft leader keeps showing the last report of a member that is gone.
+    pub(super) fn own_view(&self, member: &MemberView) -> Fact<&MemberView> {
+        Ok(&self.get(member, |agent| &agent.own)?.member)
     }
 
     /// Whether the agent of `member` predates `GET /endpoints`. Those releases have the same version number as later ones.
     pub(super) fn is_older_release(&self, member: &MemberView) -> bool {
-        matches!(self.of(member, |agent| &agent.router), Err(Missing::NotReported))
+        matches!(self.get(member, |agent| &agent.router), Err(Missing::NotReported))
     }
 
     /// The present time by the clock of `member`, so that a wrong clock does not also make its timestamps look old.
     pub(super) fn now_ms_of(&self, member: &MemberView) -> u64 {
-        let ahead_ms = self.of(member, |agent| &agent.clock).map_or(0, |clock| clock.ahead_ms);
+        let ahead_ms = self.get(member, |agent| &agent.clock).map_or(0, |clock| clock.ahead_ms);
         u64::try_from(self.now_ms + ahead_ms).unwrap_or(0)
     }
 }

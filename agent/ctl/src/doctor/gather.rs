@@ -8,17 +8,17 @@ use serde::de::DeserializeOwned;
 
 use super::facts::{Agent, ClockOffset, Fact, Facts, Missing, Port};
 use super::probe;
-use crate::client::{Client, answer};
+use crate::client::{Client, check_status};
 use crate::failure::Failure;
 
 pub(super) async fn facts(client: &Client) -> Facts {
     let given = client.addresses();
-    let agents = ask_all(client, &given).await;
+    let agents = query_all(client, &given).await;
     let mut facts = Facts { now_ms: now_ms(), cluster: best_view(&agents), agents, ports: None };
 
-    let unasked = facts.members().filter(|member| facts.agent(member).is_err() && !given.contains(&member.api_address));
-    let unasked: Vec<String> = unasked.map(|member| member.api_address.clone()).collect();
-    facts.agents.extend(ask_all(client, &unasked).await);
+    let remaining = facts.members().filter(|member| facts.agent(member).is_err() && !given.contains(&member.api_address));
+    let remaining: Vec<String> = remaining.map(|member| member.api_address.clone()).collect();
+    facts.agents.extend(query_all(client, &remaining).await);
     facts.cluster = best_view(&facts.agents);
 
     if probe::IS_SUPPORTED && !client.is_tunneled() {
@@ -31,7 +31,7 @@ pub(super) async fn facts(client: &Client) -> Facts {
     facts
 }
 
-/// The first agent that has a cluster decides which one is meant. It may be cut off, so a view with a Raft leader is preferred.
+/// The first agent with a cluster ID selects the cluster. It may be partitioned, so a view with a Raft leader is preferred.
 fn best_view(agents: &[Agent]) -> Option<ClusterView> {
     let views = agents.iter().filter_map(|agent| agent.cluster.as_ref().ok());
     let first = views.clone().min_by_key(|view| view.cluster_id.is_empty())?;
@@ -39,13 +39,13 @@ fn best_view(agents: &[Agent]) -> Option<ClusterView> {
     same.max_by_key(|view| (view.generation, view.epoch, view.leader.is_some())).cloned()
 }
 
-async fn ask_all(client: &Client, addresses: &[String]) -> Vec<Agent> {
+async fn query_all(client: &Client, addresses: &[String]) -> Vec<Agent> {
     // The first request opens the tunnel to a pod, which must not count as network delay when a clock is read.
     let views = join_all(addresses.iter().map(|address| get(client, address, "/cluster"))).await;
-    join_all(addresses.iter().zip(views).map(|(address, view)| ask(client, address, view))).await
+    join_all(addresses.iter().zip(views).map(|(address, view)| query_agent(client, address, view))).await
 }
 
-async fn ask(client: &Client, address: &str, cluster: Fact<Reply>) -> Agent {
+async fn query_agent(client: &Client, address: &str, cluster: Fact<Reply>) -> Agent {
     let read = async |client: &Client, path: &str| match &cluster {
         Ok(_) => get(client, address, path).await,
         Err(missing) => Err(missing.clone()),
@@ -71,7 +71,7 @@ async fn ask(client: &Client, address: &str, cluster: Fact<Reply>) -> Agent {
 /// The ports that `member` should listen on, apart from its API.
 fn ports(facts: &Facts, member: &MemberView) -> Vec<Port> {
     let mut ports = vec![("peer", member.peer_address.clone()), ("database", member.database_address.clone())];
-    if let (Ok(router), Some((host, _))) = (facts.of(member, |agent| &agent.router), member.api_address.rsplit_once(':')) {
+    if let (Ok(router), Some((host, _))) = (facts.get(member, |agent| &agent.router), member.api_address.rsplit_once(':')) {
         ports.extend(router.read_write_port.map(|port| ("read-write", format!("{host}:{port}"))));
         ports.extend(router.read_only_port.map(|port| ("read-only", format!("{host}:{port}"))));
     }
@@ -82,15 +82,15 @@ fn ports(facts: &Facts, member: &MemberView) -> Vec<Port> {
 /// A successful reply.
 pub(super) async fn get(client: &Client, address: &str, path: &str) -> Fact<Reply> {
     let missing = |failure| match failure {
-        Failure::Denied(why) => Missing::Denied(why),
-        Failure::Unreachable(why) => Missing::Unreachable(why),
+        Failure::Denied(reason) => Missing::Denied(reason),
+        Failure::Unreachable(reason) => Missing::Unreachable(reason),
         other => Missing::BadReply(other.to_string()),
     };
     let reply = client.get_raw(address, path).await.map_err(missing)?;
     match reply.status {
         StatusCode::OK => Ok(reply),
         StatusCode::NOT_FOUND => Err(Missing::NotReported),
-        status => answer(status, reply.json().unwrap_or_default()).map(|_| reply).map_err(missing),
+        status => check_status(status, reply.json().unwrap_or_default()).map(|_| reply).map_err(missing),
     }
 }
 

@@ -10,9 +10,9 @@ use tokio::time::timeout;
 pub(super) const IS_SUPPORTED: bool = cfg!(target_os = "linux");
 
 /// Succeeds if any address of `host:port` listens.
-pub(super) async fn connect(address: &str, limit: Duration) -> io::Result<()> {
+pub(super) async fn connect(address: &str, max_wait: Duration) -> io::Result<()> {
     let (address, (sender, result)) = (address.to_owned(), oneshot::channel());
     // The kernel holds the ACK for 200 ms only, so the reset must not wait for other tasks.
-    std::thread::Builder::new().spawn(move || sender.send(regent_sys::port::probe(&address, limit)))?;
-    timeout(limit, result).await.map_err(|_| io::ErrorKind::TimedOut)?.map_err(io::Error::other)?
+    std::thread::Builder::new().spawn(move || sender.send(regent_sys::port::probe(&address, max_wait)))?;
+    timeout(max_wait, result).await.map_err(|_| io::ErrorKind::TimedOut)?.map_err(io::Error::other)?
 }

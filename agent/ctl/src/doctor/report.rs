@@ -85,7 +85,7 @@ impl Report {
     pub(super) fn text(&self) -> String {
         let mut rows = Vec::new();
         for Finding { check, member, verdict } in &self.findings {
-            let word = tables::word(&verdict.status);
+            let word = tables::variant_name(&verdict.status);
             let word = if verdict.status > Status::Ok { word.to_uppercase() } else { word };
             rows.push([word, (*check).to_owned(), member.clone().unwrap_or_default(), verdict.message.clone()]);
             rows.extend(verdict.remedy.map(|remedy| [String::new(), String::new(), String::new(), format!("remedy: {remedy}")]));

@@ -5,76 +5,73 @@ use regent_archive::{BaseId, Schedule};
 use regent_core::backup::{BackupStatus, BaseStatus};
 use regent_node::clock;
 
-/// After a failure; doubled each time, up to the longest.
-const AGAIN: SignedDuration = SignedDuration::from_mins(1);
-const AGAIN_MOST: SignedDuration = SignedDuration::from_hours(1);
-/// The primary's process sees a new base within this.
-const SETTLES: SignedDuration = SignedDuration::from_mins(3);
+/// Delay after a failure. It doubles with each further failure, up to `RETRY_MAX`.
+const RETRY_MIN: SignedDuration = SignedDuration::from_mins(1);
+const RETRY_MAX: SignedDuration = SignedDuration::from_hours(1);
+/// The primary's archiver notices a new base backup within this time.
+const SETTLE_TIME: SignedDuration = SignedDuration::from_mins(3);
 
-/// What this member has done for the data that the cluster has. Other data begin with a new one: they have no base, whatever was made before.
+/// This member's backup attempts in the current backup history. Reset for a new history, which has no base backup yet.
 #[derive(Debug, Default)]
 pub(super) struct BackupSchedule {
-    /// One is being made of these data.
-    is_begun: bool,
+    /// A backup of the current history is running.
+    is_running: bool,
     failures: u32,
     not_before: Timestamp,
-    /// When the last one was finished here: the primary's process may not know of it yet.
-    made: Timestamp,
-    /// Bases since the log last had one that it follows.
-    in_vain: u32,
+    /// When the last local backup succeeded. The primary's archiver may not know of it yet.
+    succeeded_at: Timestamp,
+    /// Backups taken since the primary last reported that it needs none.
+    ineffective: u32,
 }
 
-/// When the newest usable backup was taken. After a clock was far ahead, backups have times in the future, and their names decide.
+/// When the newest usable backup was taken. If a wrong clock dated a backup in the future, the time in its ID is used.
 pub(super) fn last_taken(bases: &[BaseStatus], now: Timestamp) -> Option<Timestamp> {
     let taken = |base: &BaseStatus| {
-        let times = [clock::instant(base.at_ms), base.id.parse::<BaseId>().ok().and_then(|id| id.time())];
+        let times = [clock::from_unix_ms(base.at_ms), base.id.parse::<BaseId>().ok().and_then(|id| id.time())];
         times.into_iter().flatten().find(|time| time.duration_since(now) < SignedDuration::from_hours(1))
     };
     bases.iter().filter(|base| base.is_usable()).filter_map(taken).max()
 }
 
-// === impl BackupSchedule ===
-
 impl BackupSchedule {
-    pub(super) fn begun(&mut self) {
-        self.is_begun = true;
+    pub(super) fn record_start(&mut self) {
+        self.is_running = true;
     }
 
-    /// Whether the one that is being made is of the data that the cluster has.
-    pub(super) fn is_begun(&self) -> bool {
-        self.is_begun
+    /// False if the running backup belongs to a replaced history.
+    pub(super) fn is_running(&self) -> bool {
+        self.is_running
     }
 
-    pub(super) fn ended(&mut self, well: bool, now: Timestamp) {
-        if !std::mem::take(&mut self.is_begun) {
+    pub(super) fn record_end(&mut self, succeeded: bool, now: Timestamp) {
+        if !std::mem::take(&mut self.is_running) {
             return;
         }
-        if well {
-            *self = Self { made: now, in_vain: self.in_vain + 1, ..Self::default() };
+        if succeeded {
+            *self = Self { succeeded_at: now, ineffective: self.ineffective + 1, ..Self::default() };
         } else {
-            self.not_before = now + (AGAIN * 2_i32.pow(self.failures.min(7))).min(AGAIN_MOST);
+            self.not_before = now + (RETRY_MIN * 2_i32.pow(self.failures.min(7))).min(RETRY_MAX);
             self.failures += 1;
         }
     }
 
-    /// The last one has failed a short while ago.
-    pub(super) fn rests(&self, now: Timestamp) -> bool {
+    pub(super) fn is_backing_off(&self, now: Timestamp) -> bool {
         now < self.not_before
     }
 
-    /// By what the primary's process has `told`: it looks at the store.
-    pub(super) fn is_due(&mut self, told: &BackupStatus, schedule: Option<&Schedule>, now: Timestamp) -> bool {
-        // A store that was not read lists nothing, and says nothing of what is needed.
-        if !told.archives || (told.bases.is_empty() && !told.needs_base) {
+    /// `status` comes from the primary's archiver, which scans the repository.
+    pub(super) fn is_due(&mut self, status: &BackupStatus, schedule: Option<&Schedule>, now: Timestamp) -> bool {
+        // An empty list without `needs_base` means that the repository was not scanned yet.
+        if !status.archives || (status.bases.is_empty() && !status.needs_base) {
             return false;
         }
-        if !told.needs_base {
-            self.in_vain = 0;
+        if !status.needs_base {
+            self.ineffective = 0;
         }
-        // Where new ones do not help either, they are made ever less often.
-        let settles = SETTLES * 2_i32.pow(self.in_vain.saturating_sub(1).min(7));
-        let last = last_taken(&told.bases, now).unwrap_or_default().max(self.made);
-        (told.needs_base && now.duration_since(self.made) > settles)
+        // Back off while new backups fail to clear `needs_base`.
+        let delay = SETTLE_TIME * 2_i32.pow(self.ineffective.saturating_sub(1).min(7));
+        let last = last_taken(&status.bases, now).unwrap_or_default().max(self.succeeded_at);
+        (status.needs_base && now.duration_since(self.succeeded_at) > delay)
             || schedule.and_then(|schedule| schedule.next(last)).is_some_and(|next| next <= now)
     }
 }
@@ -91,37 +88,38 @@ mod tests {
         BackupStatus { archives: true, needs_base: true, ..BackupStatus::default() }
     }
 
-    fn run(pace: &mut BackupSchedule, well: bool, at: i64) {
-        pace.begun();
-        pace.ended(well, minute(at));
+    fn run(schedule: &mut BackupSchedule, succeeded: bool, at: i64) {
+        schedule.record_start();
+        schedule.record_end(succeeded, minute(at));
     }
 
     #[test]
-    fn bases_that_do_not_help_are_made_ever_less_often() {
-        let mut pace = BackupSchedule::default();
-        let first_due = |pace: &mut BackupSchedule, from| (from..).find(|at| pace.is_due(&without_base(), None, minute(*at)));
-        assert_eq!(first_due(&mut pace, 0), Some(0));
-        run(&mut pace, true, 0);
-        assert_eq!(first_due(&mut pace, 0), Some(4));
-        run(&mut pace, true, 4);
-        assert_eq!(first_due(&mut pace, 4), Some(11));
+    fn ineffective_backups_back_off() {
+        let mut schedule = BackupSchedule::default();
+        let first_due =
+            |schedule: &mut BackupSchedule, from| (from..).find(|at| schedule.is_due(&without_base(), None, minute(*at)));
+        assert_eq!(first_due(&mut schedule, 0), Some(0));
+        run(&mut schedule, true, 0);
+        assert_eq!(first_due(&mut schedule, 0), Some(4));
+        run(&mut schedule, true, 4);
+        assert_eq!(first_due(&mut schedule, 4), Some(11));
     }
 
     #[test]
-    fn a_base_that_fails_is_tried_again_after_a_minute_and_at_least_each_hour() {
-        let mut pace = BackupSchedule::default();
-        run(&mut pace, false, 0);
-        assert!(pace.rests(minute(0)) && !pace.rests(minute(1)));
-        (0..40).for_each(|_| run(&mut pace, false, 1));
-        assert!(pace.rests(minute(60)) && !pace.rests(minute(61)));
+    fn failed_backup_is_retried_after_one_minute_up_to_one_hour() {
+        let mut schedule = BackupSchedule::default();
+        run(&mut schedule, false, 0);
+        assert!(schedule.is_backing_off(minute(0)) && !schedule.is_backing_off(minute(1)));
+        (0..40).for_each(|_| run(&mut schedule, false, 1));
+        assert!(schedule.is_backing_off(minute(60)) && !schedule.is_backing_off(minute(61)));
     }
 
     #[test]
-    fn the_end_of_a_base_of_data_that_a_restore_has_replaced_holds_up_no_base_of_the_new_ones() {
-        for well in [true, false] {
-            let mut pace = BackupSchedule::default();
-            pace.ended(well, minute(0));
-            assert!(!pace.rests(minute(0)) && pace.is_due(&without_base(), None, minute(0)));
+    fn backup_of_replaced_history_does_not_delay_the_next() {
+        for succeeded in [true, false] {
+            let mut schedule = BackupSchedule::default();
+            schedule.record_end(succeeded, minute(0));
+            assert!(!schedule.is_backing_off(minute(0)) && schedule.is_due(&without_base(), None, minute(0)));
         }
     }
 }

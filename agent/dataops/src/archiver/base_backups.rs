@@ -7,11 +7,11 @@ use std::thread;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use regent_archive::{Agent, Schedule, Store, Task};
+use regent_archive::{Agent, Repository, Schedule, Task};
 use regent_core::MemberId;
-use regent_core::backup::{BackupStatus, maker};
+use regent_core::backup::{BackupStatus, backup_member};
 use regent_core::view::ClusterView;
-use regent_node::config::source::Source;
+use regent_node::config::source::ConfigSource;
 use regent_node::config::{Backup, Config};
 use regent_node::state::backup_status;
 use regent_sys::fs;
@@ -21,110 +21,107 @@ use super::backup_schedule::BackupSchedule;
 use super::drill_schedule::DrillSchedule;
 use super::drills::Drills;
 use super::periodic::Periodic;
-use super::status::Status;
+use super::status::StatusWriter;
 use crate::backup::heartbeat::HeartbeatMonitor;
 use crate::backup::report;
 
-/// How often it is looked whether one is due.
-const LOOK: Duration = Duration::from_secs(10);
-/// A backup that has not come further for so long hangs: to read all tables once may take a day.
-const SILENT: Duration = Duration::from_secs(26 * 3600);
-/// A primary leaves dumps and scrubs to its replicas for so long, which are often just restarting.
-const REPLICAS_RETURN: Duration = Duration::from_secs(1800);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// A backup without progress for this long is considered hung. Reading all tables may take a day.
+const STALL_TIMEOUT: Duration = Duration::from_secs(26 * 3600);
+/// How long a primary leaves dumps and scrubs to unavailable replicas, which are often just restarting.
+const REPLICA_GRACE: Duration = Duration::from_secs(1800);
 
-/// Makes the bases of this member.
 pub(super) struct BaseBackups {
-    /// Where the settings are, as `regent backup` is told.
-    settings: Vec<OsString>,
+    /// Arguments that tell `regent backup` where the configuration is.
+    config_args: Vec<OsString>,
     directory: PathBuf,
-    wanted: PathBuf,
+    request_file: PathBuf,
     schedule: Option<Schedule>,
     /// Whether a backup host takes the base backups, and whether one runs the drills.
     on_host: [bool; 2],
     is_host: bool,
-    looked: Option<Instant>,
+    polled_at: Option<Instant>,
     /// When a replica could last take backups.
     had_replica: Instant,
-    /// With the instant at which it was begun.
+    /// Includes the start time.
     running: Option<(Child, HeartbeatMonitor, Timestamp)>,
-    pace: BackupSchedule,
+    attempts: BackupSchedule,
     pub(super) drills: Drills,
     pub(super) dumps: Periodic,
     pub(super) scrubs: Periodic,
-    /// What runs before this process have left is removed.
-    clears: thread::JoinHandle<()>,
+    /// Removes leftovers of runs under an earlier archiver process.
+    cleanup: thread::JoinHandle<()>,
 }
 
-// === impl BaseBackups ===
-
 impl BaseBackups {
-    pub(super) fn new(source: &Source, backup: &Backup, config: &Config, store: &Store) -> Self {
+    pub(super) fn new(source: &ConfigSource, backup: &Backup, config: &Config, store: &Repository) -> Self {
         let drills = DrillSchedule::of(backup, &config.cluster).filter(|_| store.can_restore());
-        let all = config.clone();
+        let own_config = config.clone();
         Self {
-            clears: thread::spawn(move || crate::scratch::clear_leftovers(&all)),
-            settings: source.words(),
+            cleanup: thread::spawn(move || crate::scratch::clear_leftovers(&own_config)),
+            config_args: source.to_args(),
             directory: config.exchange().to_owned(),
-            wanted: config.exchange().join(backup_status::WANTED),
-            schedule: Schedule::read(backup.at.as_deref(), &config.cluster).ok(),
+            request_file: config.exchange().join(backup_status::REQUEST_FILE),
+            schedule: Schedule::parse(backup.at.as_deref(), &config.cluster).ok(),
             on_host: [backup.remote_copier().is_some(), backup.member.is_some()],
             is_host: config.is_backup_host(),
-            looked: None,
+            polled_at: None,
             had_replica: Instant::now(),
             running: None,
-            pace: BackupSchedule::default(),
-            dumps: Periodic::new(Task::Dump, backup, source.words()),
-            scrubs: Periodic::new(Task::Scrub, backup, source.words()),
-            drills: Drills::new(drills, backup, source.words(), config.exchange().to_owned()),
+            attempts: BackupSchedule::default(),
+            dumps: Periodic::new(Task::Dump, backup, source.to_args()),
+            scrubs: Periodic::new(Task::Scrub, backup, source.to_args()),
+            drills: Drills::new(drills, backup, source.to_args(), config.exchange().to_owned()),
         }
     }
 
-    /// A backup is being made, or a restore is under way; or an earlier one is still being removed.
+    /// Whether a backup, drill, dump, restore or cleanup is running.
     pub(super) fn is_busy(&self) -> bool {
-        !self.clears.is_finished()
+        !self.cleanup.is_finished()
             || self.running.is_some()
             || self.drills.is_running()
             || self.dumps.is_running()
-            || self.wanted.parent().is_some_and(super::restores::is_under_way)
+            || self.request_file.parent().is_some_and(super::restores::is_pending)
     }
 
-    /// A restore has replaced the data.
-    pub(super) fn begins_anew(&mut self) {
-        self.pace = BackupSchedule::default();
-        self.dumps.forget();
+    /// Call this when the backup history changes, as after a restore.
+    pub(super) fn reset(&mut self) {
+        self.attempts = BackupSchedule::default();
+        self.dumps.reset();
     }
 
-    /// Starts one when it is due, and takes note of its end.
-    pub(super) async fn tend(&mut self, view: &ClusterView, me: Option<MemberId>, status: &mut Status) {
-        self.end_of_run(status);
+    /// Reaps a finished backup, and starts the tasks that are due.
+    pub(super) async fn tick(&mut self, view: &ClusterView, me: Option<MemberId>, status: &mut StatusWriter) {
+        self.reap(status);
         let waits_for_replica = self.waits_for_replica(view, me);
-        // What an operator asks for goes first.
-        if self.wanted.exists() || super::restores::is_under_way(&self.directory) {
+        // Operator requests take priority.
+        if self.request_file.exists() || super::restores::is_pending(&self.directory) {
             self.drills.cancel();
             self.dumps.cancel();
         }
-        if self.running.is_some() || self.looked.is_some_and(|at| at.elapsed() < LOOK) {
+        if self.running.is_some() || self.polled_at.is_some_and(|at| at.elapsed() < POLL_INTERVAL) {
             return;
         }
-        self.looked = Some(Instant::now());
+        self.polled_at = Some(Instant::now());
         // Both would fill the same volume.
         if self.is_busy() {
             return;
         }
-        let asked = self.wanted.exists();
-        let [takes_bases, runs_drills] = self.on_host.map(|on_host| if on_host { self.is_host } else { maker(view) == me });
-        let is_mine = me.is_some() && (takes_bases || runs_drills) && !self.pace.rests(Timestamp::now());
+        let asked = self.request_file.exists();
+        let [takes_bases, runs_drills] =
+            self.on_host.map(|on_host| if on_host { self.is_host } else { backup_member(view) == me });
+        let is_eligible = me.is_some() && (takes_bases || runs_drills) && !self.attempts.is_backing_off(Timestamp::now());
         if !asked {
-            let Some(told) = (if is_mine { told_by_primary(view).await } else { None }) else { return };
-            if !takes_bases || !self.pace.is_due(&told, self.schedule.as_ref(), Timestamp::now()) {
+            let Some(report) = (if is_eligible { primary_status(view).await } else { None }) else { return };
+            if !takes_bases || !self.attempts.is_due(&report, self.schedule.as_ref(), Timestamp::now()) {
                 if runs_drills {
-                    self.drills.start_if_due(&told);
+                    self.drills.start_if_due(&report);
                 }
                 if runs_drills && !waits_for_replica {
-                    self.scrubs.start_if_due(&told);
+                    self.scrubs.start_if_due(&report);
                 }
-                if takes_bases && !waits_for_replica && !told.needs_base && !self.is_busy() {
-                    self.dumps.start_if_due(&told);
+                if takes_bases && !waits_for_replica && !report.needs_base && !self.is_busy() {
+                    self.dumps.start_if_due(&report);
                 }
                 return;
             }
@@ -133,53 +130,53 @@ impl BaseBackups {
     }
 
     fn waits_for_replica(&mut self, view: &ClusterView, me: Option<MemberId>) -> bool {
-        if maker(view) != view.primary {
+        if backup_member(view) != view.primary {
             self.had_replica = Instant::now();
         }
         let has_replicas = view.members.iter().any(|member| Some(member.id) != me && !member.database_address.is_empty());
-        me == view.primary && has_replicas && self.had_replica.elapsed() < REPLICAS_RETURN
+        me == view.primary && has_replicas && self.had_replica.elapsed() < REPLICA_GRACE
     }
 
-    fn start(&mut self, asked: bool, status: &mut Status) {
-        let _taken = fs::remove_file(&self.wanted);
-        let _of_a_run_by_hand = report::take_failure(&self.directory);
-        let program = regent_node::own_binary::path();
-        match Command::new(program).arg("backup").args(&self.settings).spawn() {
+    fn start(&mut self, asked: bool, status: &mut StatusWriter) {
+        let _removed = fs::remove_file(&self.request_file);
+        let _manual_run_failure = report::take_failure(&self.directory);
+        let binary = regent_node::own_binary::path();
+        match Command::new(binary).arg("backup").args(&self.config_args).spawn() {
             Ok(child) => {
                 tracing::info!(asked, "Starting a base backup");
                 self.running = Some((child, HeartbeatMonitor::of(&self.directory), Timestamp::now()));
-                self.pace.begun();
-                status.doing("taking a base backup");
+                self.attempts.record_start();
+                status.set_activity("taking a base backup");
             }
-            Err(error) => status.base_ended(Timestamp::now(), Some(format!("cannot start `regent backup`: {error}"))),
+            Err(error) => status.backup_ended(Timestamp::now(), Some(format!("cannot start `regent backup`: {error}"))),
         }
     }
 
-    fn end_of_run(&mut self, status: &mut Status) {
-        let Some((child, pulse, begun)) = &mut self.running else { return };
-        let begun = *begun;
-        let failed = match child.try_wait() {
-            Ok(None) if pulse.silence() < SILENT => return,
+    fn reap(&mut self, status: &mut StatusWriter) {
+        let Some((child, heartbeat, started)) = &mut self.running else { return };
+        let started = *started;
+        let failure = match child.try_wait() {
+            Ok(None) if heartbeat.stalled_for() < STALL_TIMEOUT => return,
             Ok(None) => {
                 terminate(child);
                 return;
             }
-            Ok(Some(ended)) if ended.success() => None,
-            Ok(Some(ended)) => {
-                let why = report::take_failure(&self.directory).unwrap_or_else(|| ended.to_string());
-                Some(format!("the last backup failed: {why}"))
+            Ok(Some(exit)) if exit.success() => None,
+            Ok(Some(exit)) => {
+                let reason = report::take_failure(&self.directory).unwrap_or_else(|| exit.to_string());
+                Some(format!("the last backup failed: {reason}"))
             }
             Err(error) => Some(error.to_string()),
         };
         self.running = None;
-        status.doing("");
-        status.add(report::take(&self.wanted));
-        let counts = self.pace.is_begun();
-        self.pace.ended(failed.is_none(), Timestamp::now());
-        status.base_ended(begun, failed.filter(|_| counts));
+        status.set_activity("");
+        status.add_requests(report::take_requests(&self.request_file));
+        let is_current = self.attempts.is_running();
+        self.attempts.record_end(failure.is_none(), Timestamp::now());
+        status.backup_ended(started, failure.filter(|_| is_current));
     }
 
-    pub(super) fn end(&mut self) {
+    pub(super) fn stop(&mut self) {
         if let Some((mut child, ..)) = self.running.take() {
             terminate(&child);
             let _ended = child.wait();
@@ -187,13 +184,12 @@ impl BaseBackups {
     }
 }
 
-/// What the primary's process knows decides: it looks at the store.
-async fn told_by_primary(view: &ClusterView) -> Option<BackupStatus> {
+/// The primary's status is authoritative, because its archiver scans the repository.
+async fn primary_status(view: &ClusterView) -> Option<BackupStatus> {
     let primary = view.members.iter().find(|member| Some(member.id) == view.primary)?;
     Agent::at(&primary.api_address).ok()?.backups().await.ok()
 }
 
-/// Asks a child to end.
 pub fn terminate(child: &Child) {
     if let Some(pid) = rustix::process::Pid::from_raw(i32::try_from(child.id()).unwrap_or(0)) {
         let _gone = rustix::process::kill_process(pid, rustix::process::Signal::TERM);

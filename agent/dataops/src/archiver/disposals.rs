@@ -1,5 +1,5 @@
-//! The primary's part of the disposal deadline. It applies a configured deadline, and passes all records on to the agent, also
-//! those of `regent dispose`.
+//! Enforces the disposal deadline on the primary, and forwards all disposal records to the agent, including those of `regent
+//! dispose`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,31 +7,31 @@ use std::time::Duration;
 use jiff::Timestamp;
 use regent_archive::DisposalLog;
 use regent_node::config::Config;
-use regent_node::config::source::Source;
+use regent_node::config::source::ConfigSource;
 use regent_node::state::disposals;
 use tokio::time::Instant;
 
 use super::scan::Scope;
-use crate::dispose::Run;
+use crate::dispose::DisposalRun;
 
 const INTERVAL: Duration = Duration::from_secs(3600);
 const RETRY: Duration = Duration::from_secs(900);
-/// Records in the agent's file.
-const PASSED_MAX: usize = 200;
+/// Limits the records in the agent's file.
+const MAX_RECORDS: usize = 200;
 
 pub(super) struct Disposals {
-    source: Source,
+    source: ConfigSource,
     member: String,
     exchange: PathBuf,
     after_days: Option<u32>,
     due: Instant,
     /// Why the last run failed.
-    pub(super) trouble: Option<String>,
+    pub(super) error: Option<String>,
 }
 
 impl Disposals {
-    pub(super) fn new(source: &Source, config: &Config) -> Self {
-        // A local disk has no second clock, so a host that boots with a wrong one gets time to correct it.
+    pub(super) fn new(source: &ConfigSource, config: &Config) -> Self {
+        // A local directory has no clock to compare with, so a host that boots with a wrong time gets a while to correct it.
         let is_directory = config.backup.as_ref().is_some_and(|backup| backup.store.starts_with("file://"));
         Self {
             source: source.clone(),
@@ -39,7 +39,7 @@ impl Disposals {
             exchange: config.exchange().to_owned(),
             after_days: deadline(config),
             due: Instant::now() + if is_directory { INTERVAL } else { Duration::ZERO },
-            trouble: None,
+            error: None,
         }
     }
 
@@ -49,22 +49,22 @@ impl Disposals {
         if is_due {
             let applied = self.apply(scope, owned, now).await;
             self.due = Instant::now() + if applied.is_ok() { INTERVAL } else { RETRY };
-            self.trouble = applied.err().map(|error| format!("cannot apply the disposal deadline: {error:#}"));
+            self.error = applied.err().map(|error| format!("cannot apply the disposal deadline: {error:#}"));
         }
-        let passed = self.pass_on(scope, is_due || has_scanned).await;
-        passed.inspect_err(|error| tracing::warn!("Cannot read the disposal records: {error:#}")).unwrap_or(false)
+        let forwarded = self.forward_records(scope, is_due || has_scanned).await;
+        forwarded.inspect_err(|error| tracing::warn!("Cannot read the disposal records: {error:#}")).unwrap_or(false)
     }
 
     async fn apply(&self, scope: &Scope, owned: &[String], now: Timestamp) -> anyhow::Result<()> {
         let Some(at_start) = self.after_days else { return Ok(()) };
         // A raised or removed deadline must not wait for a restart. A pod's environment cannot change.
-        let current = if self.source.is_pod() { self.after_days } else { deadline(&self.source.load_alone()?) };
+        let current = if self.source.is_pod() { self.after_days } else { deadline(&self.source.load_unmerged()?) };
         let Some(current) = current else { return Ok(()) };
-        let run = Run {
+        let run = DisposalRun {
             store: &scope.store,
             cluster: &scope.cluster,
             histories: owned,
-            archiving: Some(&scope.founding),
+            archiving: Some(&scope.history_id),
             author: &self.member,
             after_days: current.max(at_start),
             dry_run: false,
@@ -77,7 +77,7 @@ impl Disposals {
         Ok(())
     }
 
-    async fn pass_on(&self, scope: &Scope, may_be_first: bool) -> anyhow::Result<bool> {
+    async fn forward_records(&self, scope: &Scope, may_be_first: bool) -> anyhow::Result<bool> {
         let mut entries = disposals::read(&self.exchange);
         // Requests cost money, and most repositories never get a record.
         if entries.is_empty() && !may_be_first {
@@ -88,10 +88,10 @@ impl Disposals {
         if new.is_empty() {
             return Ok(false);
         }
-        for seq in new.into_iter().take(PASSED_MAX) {
+        for seq in new.into_iter().take(MAX_RECORDS) {
             entries.push(log.get(seq).await?);
         }
-        disposals::write(&self.exchange, &entries[entries.len().saturating_sub(PASSED_MAX)..])?;
+        disposals::write(&self.exchange, &entries[entries.len().saturating_sub(MAX_RECORDS)..])?;
         Ok(true)
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use regent_archive::Agent;
 use regent_core::Reason;
-use regent_core::backup::{BackupStatus, maker};
+use regent_core::backup::{BackupStatus, backup_member};
 use regent_core::message::ServerStatus;
 use regent_core::view::{ClusterView, MemberView};
 use regent_node::config::Backup;
@@ -19,14 +19,14 @@ pub(super) struct HostMonitor {
     host: Option<String>,
     /// The member that `report` is about.
     watched: String,
-    patience: Duration,
-    /// Runs apart, so that a dead host does not delay WAL or binlog uploads.
+    timeout: Duration,
+    /// A separate task, so that a dead host does not delay WAL or binlog uploads.
     request: Option<JoinHandle<Option<BackupStatus>>>,
     report: BackupStatus,
     /// When the report last changed. Its own timestamp is from another clock.
     changed: Instant,
     /// When it last reported no problem.
-    well: Instant,
+    healthy_at: Instant,
 }
 
 impl HostMonitor {
@@ -34,8 +34,8 @@ impl HostMonitor {
         Self {
             host: backup.member.clone(),
             watched: String::new(),
-            well: Instant::now(),
-            patience: GRACE + Duration::from_secs(3 * backup.interval_s),
+            healthy_at: Instant::now(),
+            timeout: GRACE + Duration::from_secs(3 * backup.interval_s),
             request: None,
             report: BackupStatus::default(),
             changed: Instant::now(),
@@ -50,7 +50,7 @@ impl HostMonitor {
             return format!("the backup host {name} is not a witness of this cluster: add it, or correct backup.member");
         };
         self.poll(host).await;
-        if self.changed.elapsed() > self.patience {
+        if self.changed.elapsed() > self.timeout {
             format!("the backup host {name} does not report: start its agent and `regent archive`")
         } else if self.report.trouble.is_empty() {
             String::new()
@@ -61,23 +61,23 @@ impl HostMonitor {
 
     /// A replica records most failures in the repository. This covers those that it cannot, such as wrong credentials.
     async fn check_replica(&mut self, view: &ClusterView) -> String {
-        let replica = maker(view).filter(|id| Some(*id) != view.primary);
+        let replica = backup_member(view).filter(|id| Some(*id) != view.primary);
         let Some(replica) = view.members.iter().find(|member| Some(member.id) == replica) else { return String::new() };
         self.poll(replica).await;
         if self.report.trouble.is_empty() {
-            self.well = Instant::now();
+            self.healthy_at = Instant::now();
         }
-        if self.well.elapsed() > GRACE {
+        if self.healthy_at.elapsed() > GRACE {
             self.problem(&format!("{}, which takes the backups", replica.name))
         } else {
             String::new()
         }
     }
 
-    fn problem(&self, place: &str) -> String {
+    fn problem(&self, member: &str) -> String {
         // The archiver has no API token, so it learns only the reason code.
         let reason = Reason::of(&self.report.trouble).unwrap_or(Reason::BackupFailed);
-        reason.tag(format!("there is a problem on {place}: `regentctl doctor` shows it"))
+        reason.tag(format!("there is a problem on {member}: `regentctl doctor` shows it"))
     }
 
     async fn poll(&mut self, host: &MemberView) {

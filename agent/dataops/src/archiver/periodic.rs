@@ -7,7 +7,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use regent_archive::{Schedule, Task};
 use regent_core::backup::BackupStatus;
-use regent_node::clock::instant;
+use regent_node::clock::from_unix_ms;
 use regent_node::config::Backup;
 use tokio::time::Instant;
 
@@ -18,7 +18,7 @@ const SCRUB_INTERVAL: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// After a failure.
 const RETRY: SignedDuration = SignedDuration::from_hours(1);
 /// No base backup starts during a dump.
-const DUMP_LIMIT: Duration = Duration::from_secs(24 * 3600);
+const DUMP_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// When a task runs. Pure.
 #[derive(Clone, Debug)]
@@ -41,7 +41,7 @@ pub(super) struct Periodic {
 
 impl Timing {
     pub(super) fn of(task: Task, backup: &Backup) -> Self {
-        let read = |at: &str| Schedule::read(Some(at), "").ok();
+        let read = |at: &str| Schedule::parse(Some(at), "").ok();
         match (task, backup.dump_at.as_deref().and_then(read), backup.scrub_at.as_deref()) {
             (Task::Dump, Some(schedule), _) => Self::Dump(schedule),
             (Task::Scrub, _, at) if at != Some("off") => Self::Scrub(at.and_then(read)),
@@ -50,13 +50,13 @@ impl Timing {
     }
 
     /// Neither task starts before the first base backup. The first dump follows it at once.
-    fn next(&self, told: &BackupStatus, succeeded: Option<Timestamp>, now: Timestamp) -> Option<Timestamp> {
-        let first = instant(told.bases.iter().find(|base| base.founding.is_empty())?.at_ms)?;
+    fn next(&self, report: &BackupStatus, succeeded: Option<Timestamp>, now: Timestamp) -> Option<Timestamp> {
+        let first = from_unix_ms(report.bases.iter().find(|base| base.founding.is_empty())?.at_ms)?;
         match self {
             Self::Off => None,
-            Self::Dump(schedule) => last_taken(&told.dumps, now).max(succeeded).map_or(Some(now), |last| schedule.next(last)),
+            Self::Dump(schedule) => last_taken(&report.dumps, now).max(succeeded).map_or(Some(now), |last| schedule.next(last)),
             Self::Scrub(schedule) => {
-                let last = told.scrub_ms.and_then(instant).max(succeeded).unwrap_or(first);
+                let last = report.scrub_ms.and_then(from_unix_ms).max(succeeded).unwrap_or(first);
                 schedule.as_ref().map_or_else(|| last.checked_add(SCRUB_INTERVAL).ok(), |schedule| schedule.next(last))
             }
         }
@@ -64,16 +64,15 @@ impl Timing {
 }
 
 impl Periodic {
-    /// `settings` say where the configuration is.
-    pub(super) fn new(task: Task, backup: &Backup, settings: Vec<OsString>) -> Self {
+    pub(super) fn new(task: Task, backup: &Backup, config_args: Vec<OsString>) -> Self {
         let [command, subcommand] = if task == Task::Dump { ["dump", "create"] } else { ["repository", "scrub"] };
         let args = [command, subcommand, &format!("--bound-to={}", std::process::id())].map(OsString::from);
-        let args = args.into_iter().chain(settings).collect();
+        let args = args.into_iter().chain(config_args).collect();
         Self { task, timing: Timing::of(task, backup), args, running: None, succeeded: None, failed: None }
     }
 
-    /// The runs so far were for another backup history.
-    pub(super) fn forget(&mut self) {
+    /// Call this when the backup history changes.
+    pub(super) fn reset(&mut self) {
         (self.succeeded, self.failed) = (None, None);
     }
 
@@ -81,10 +80,10 @@ impl Periodic {
         self.running.is_some()
     }
 
-    pub(super) fn start_if_due(&mut self, told: &BackupStatus) {
+    pub(super) fn start_if_due(&mut self, report: &BackupStatus) {
         let now = Timestamp::now();
-        let rests = self.is_running() || self.failed.is_some_and(|failed| now.duration_since(failed).abs() < RETRY);
-        if rests || self.timing.next(told, self.succeeded, now).is_none_or(|due| due > now) {
+        let must_wait = self.is_running() || self.failed.is_some_and(|failed| now.duration_since(failed).abs() < RETRY);
+        if must_wait || self.timing.next(report, self.succeeded, now).is_none_or(|due| due > now) {
             return;
         }
         tracing::info!("Starting a {}", self.task.name());
@@ -99,10 +98,10 @@ impl Periodic {
         self.running.iter().for_each(|(child, _)| terminate(child));
     }
 
-    /// Notes the end of a run. Returns a failure that the run could not record itself.
+    /// Reaps a finished run. Returns a failure that the run could not record itself.
     pub(super) fn reap(&mut self) -> Option<(Task, String)> {
-        let (child, began) = self.running.as_mut()?;
-        let is_late = self.task == Task::Dump && began.elapsed() > DUMP_LIMIT;
+        let (child, started) = self.running.as_mut()?;
+        let is_late = self.task == Task::Dump && started.elapsed() > DUMP_TIMEOUT;
         let Some(status) = child.try_wait().ok()? else {
             if is_late {
                 self.cancel();
@@ -111,8 +110,8 @@ impl Periodic {
         };
         self.running = None;
         *(if status.success() { &mut self.succeeded } else { &mut self.failed }) = Some(Timestamp::now());
-        let why = if is_late { "it took more than a day".to_owned() } else { format!("its process ended with {status}") };
-        (status.code().is_none() || is_late && !status.success()).then_some((self.task, why))
+        let reason = if is_late { "it took more than a day".to_owned() } else { format!("its process ended with {status}") };
+        (status.code().is_none() || is_late && !status.success()).then_some((self.task, reason))
     }
 }
 
@@ -133,10 +132,10 @@ mod tests {
 
     #[test]
     fn dumps_are_opt_in_and_scrubs_are_weekly() {
-        let told = BackupStatus { bases: vec![BaseStatus::default()], ..BackupStatus::default() };
+        let report = BackupStatus { bases: vec![BaseStatus::default()], ..BackupStatus::default() };
         let hours = |task, key: &str, at: &str, succeeded| {
             let backup = serde_json::from_value(serde_json::json!({ "store": "", key: at })).unwrap();
-            Timing::of(task, &backup).next(&told, succeeded, Timestamp::UNIX_EPOCH).map(|due| due.as_second() / 3600)
+            Timing::of(task, &backup).next(&report, succeeded, Timestamp::UNIX_EPOCH).map(|due| due.as_second() / 3600)
         };
         assert_eq!([Task::Dump, Task::Scrub].map(|task| hours(task, "at", "01:00", None)), [None, Some(168)]);
         assert_eq!(["off", "04:00"].map(|at| hours(Task::Scrub, "scrub_at", at, None)), [None, Some(4)]);

@@ -5,14 +5,14 @@ use std::time::Duration;
 use anyhow::Context as _;
 use jiff::Timestamp;
 use regent_archive::fork::{self, Fork, Promotion};
-use regent_archive::{Error, Founding, Place, Reign, Serving, Shipped, Shipper};
-use regent_core::state::AppointReason;
+use regent_archive::{BackupHistory, EpochId, Error, HistoryRecord, PrimaryInfo, Shipped, Shipper};
+use regent_core::state::PromotionReason;
 use regent_core::view::ClusterView;
 use regent_core::{Epoch, Position};
 use regent_node::state::backup_history;
 use tokio::time::Instant;
 
-use super::Archive;
+use super::Archiver;
 use super::disposals::Disposals;
 use super::host_monitor::HostMonitor;
 use super::retention::Retention;
@@ -21,39 +21,39 @@ use crate::backup::identity::promotions;
 use crate::repository::related;
 
 /// Between two searches for epochs of another copy of the cluster.
-const CHECK: Duration = Duration::from_secs(15);
-/// A replaced primary meets its successor's epoch too. By this time its agent has shown that the lease is gone.
-const CONFIRM: Duration = Duration::from_secs(3);
+const FORK_CHECK_INTERVAL: Duration = Duration::from_secs(15);
+/// A replaced primary also finds a foreign epoch, its successor's. Within this time its agent reports the lost lease.
+const FORK_CONFIRM_DELAY: Duration = Duration::from_secs(3);
 
 pub(super) struct PrimaryTasks {
-    founding: Founding,
-    place: Place,
+    record: HistoryRecord,
+    history: BackupHistory,
     shipper: Shipper,
-    /// Starts after the first upload, so that a copy of the cluster deletes nothing before it knows what it is.
-    pub(super) keeper: Option<Retention>,
+    /// Starts after the first upload, so that a cloned cluster deletes nothing before it detects the fork.
+    pub(super) retention: Option<Retention>,
     pub(super) host: HostMonitor,
     next_check: Instant,
-    suspicion: Option<Suspicion>,
+    suspicion: Option<SuspectedFork>,
 }
 
-/// A fork that was seen once.
-struct Suspicion {
-    reign: Reign,
+/// A fork that is not confirmed yet.
+struct SuspectedFork {
+    span: EpochId,
     since: Instant,
-    /// Of the new history. It stays the same if creating it takes several attempts.
+    /// ID of the new history. It stays the same if creating it takes several attempts.
     id: String,
 }
 
-impl Archive {
-    /// What the shipper must know of this member, which holds `held` as the primary of `epoch`.
-    pub(super) fn serving(&self, view: &ClusterView, epoch: Epoch, held: Position, asked: Timestamp) -> Serving {
+impl Archiver {
+    /// Describes this member, the primary of `epoch`, for the shipper.
+    pub(super) fn primary_info(&self, view: &ClusterView, epoch: Epoch, position: Position, read_at: Timestamp) -> PrimaryInfo {
         let name = |id| view.members.iter().find(|member| member.id == id).map(|member| member.name.clone());
-        let loss = view.history.iter().rfind(|entry| entry.lost > 0 || entry.reason == AppointReason::Forced);
-        Serving {
-            reign: Reign { generation: view.generation, epoch },
+        let loss = view.history.iter().rfind(|entry| entry.lost > 0 || entry.reason == PromotionReason::Forced);
+        PrimaryInfo {
+            reign: EpochId { generation: view.generation, epoch },
             member: self.config.member.name.clone(),
-            held,
-            asked,
+            held: position,
+            asked: read_at,
             appointed: view.history.iter().filter_map(|entry| Some((entry.epoch, name(entry.member)?))).collect(),
             promotions: promotions(view).collect(),
             last_loss: loss.map(|entry| entry.epoch),
@@ -62,78 +62,89 @@ impl Archive {
     }
 
     /// One round of a primary that holds its lease.
-    pub(super) async fn serve(&mut self, view: &ClusterView, serving: &Serving) -> anyhow::Result<()> {
-        let mut result = self.upload(view, serving).await;
-        let Some(tasks) = &mut self.serves else { return Ok(result?) };
+    pub(super) async fn primary_round(&mut self, view: &ClusterView, primary: &PrimaryInfo) -> anyhow::Result<()> {
+        let mut result = self.upload(view, primary).await;
+        let Some(tasks) = &mut self.primary else { return Ok(result?) };
         if result.is_ok() {
-            result = tasks.check(serving).await;
+            result = tasks.check_fork(primary).await;
         }
         if let Err(Error::Forked(fork)) = result {
-            let Some(id) = tasks.confirm(serving.reign) else { return Ok(()) };
-            // Its next scan would see the new history, and call the other copy's history this cluster's.
-            tasks.keeper = None;
-            return Box::pin(self.leave(view, serving, *fork, id)).await;
+            let Some(id) = tasks.confirm_fork(primary.reign) else { return Ok(()) };
+            // The next retention scan would see the new history and treat the other copy's history as this cluster's.
+            tasks.retention = None;
+            return Box::pin(self.fork_history(view, primary, *fork, id)).await;
         }
         tasks.suspicion.take_if(|_| result.is_ok());
-        tasks.keeper.get_or_insert_with(|| {
-            let scope = Scope::new(&self.store, &view.name, &tasks.founding.id, &self.backup);
+        tasks.retention.get_or_insert_with(|| {
+            let scope = Scope::new(&self.store, &view.name, &tasks.record.id, &self.backup);
             Retention::start(scope, Disposals::new(&self.source, &self.config))
         });
         Ok(result?)
     }
 
-    pub(super) async fn upload(&mut self, view: &ClusterView, serving: &Serving) -> Result<(), Error> {
-        self.status.serves();
-        let id = self.history(view);
-        if self.serves.as_ref().is_none_or(|tasks| tasks.founding.id != id) {
-            self.serves = Some(self.begin(self.founding(view, id)).await?);
+    pub(super) async fn upload(&mut self, view: &ClusterView, primary: &PrimaryInfo) -> Result<(), Error> {
+        self.status.set_primary();
+        let id = self.history_id(view);
+        if self.primary.as_ref().is_none_or(|tasks| tasks.record.id != id) {
+            self.primary = Some(self.start_primary_tasks(self.history_record(view, id)).await?);
         }
-        let Some(tasks) = &mut self.serves else { return Ok(()) };
-        let shipped @ Shipped { gap, .. } = Box::pin(tasks.shipper.round(serving)).await?;
+        let Some(tasks) = &mut self.primary else { return Ok(()) };
+        let shipped @ Shipped { gap, .. } = Box::pin(tasks.shipper.round(primary)).await?;
         if gap {
             tasks.rescan();
         }
-        self.status.shipped(&shipped);
+        self.status.record_upload(&shipped);
         Ok(())
     }
 
-    pub(super) fn history(&self, view: &ClusterView) -> String {
+    pub(super) fn history_id(&self, view: &ClusterView) -> String {
         backup_history::current(self.config.exchange(), &view.cluster_id, view.life)
     }
 
-    fn founding(&self, view: &ClusterView, id: String) -> Founding {
-        Founding { cluster: view.name.clone(), id, engine: self.config.engine, at: Timestamp::now() }
+    fn history_record(&self, view: &ClusterView, id: String) -> HistoryRecord {
+        HistoryRecord { cluster: view.name.clone(), id, engine: self.config.engine, at: Timestamp::now() }
     }
 
-    async fn begin(&self, founding: Founding) -> Result<PrimaryTasks, Error> {
-        let place = Place::open(&self.store, &founding.cluster, &founding.id);
-        place.found(&founding).await?;
-        if let Some(predecessor) = related::marked(&self.data) {
-            place.record_predecessor(&predecessor).await?;
+    async fn start_primary_tasks(&self, record: HistoryRecord) -> Result<PrimaryTasks, Error> {
+        let history = BackupHistory::open(&self.store, &record.cluster, &record.id);
+        history.initialize(&record).await?;
+        if let Some(predecessor) = related::read_predecessor(&self.data) {
+            history.record_predecessor(&predecessor).await?;
         }
-        let (shipper, host) = (Shipper::new(place.clone(), self.data.clone()), HostMonitor::of(&self.backup));
-        Ok(PrimaryTasks { founding, place, shipper, keeper: None, host, next_check: Instant::now(), suspicion: None })
+        let (shipper, host) = (Shipper::new(history.clone(), self.data.clone()), HostMonitor::of(&self.backup));
+        Ok(PrimaryTasks { record, history, shipper, retention: None, host, next_check: Instant::now(), suspicion: None })
     }
 
-    /// Continues in a history of this copy's own. The next round reports the fork, and asks for a full backup.
-    async fn leave(&mut self, view: &ClusterView, serving: &Serving, mut fork: Fork, new: String) -> anyhow::Result<()> {
-        fork.of = self.history(view);
-        let id = self.fork_of_former_primary(view, serving, &fork.of).await?.unwrap_or(new);
-        let place = Place::open(&self.store, &view.name, &id);
-        if place.fork().await?.is_none() {
-            place.record_fork(&fork).await?;
+    /// Continues in a new backup history. The next round reports the fork and requests a full backup.
+    async fn fork_history(
+        &mut self,
+        view: &ClusterView,
+        primary: &PrimaryInfo,
+        mut fork: Fork,
+        new_id: String,
+    ) -> anyhow::Result<()> {
+        fork.parent = self.history_id(view);
+        let id = self.fork_of_former_primary(view, primary, &fork.parent).await?.unwrap_or(new_id);
+        let history = BackupHistory::open(&self.store, &view.name, &id);
+        if history.fork().await?.is_none() {
+            history.record_fork(&fork).await?;
         }
-        place.found(&self.founding(view, id.clone())).await?;
-        tracing::error!(left = fork.of, history = id, "The backup history has forked: {}", fork.why);
+        history.initialize(&self.history_record(view, id.clone())).await?;
+        tracing::error!(left = fork.parent, history = id, "The backup history has forked: {}", fork.reason);
         backup_history::enter(self.config.exchange(), &id).context("cannot record the new backup history")
     }
 
     /// This member may have been down when its cluster left the history.
-    async fn fork_of_former_primary(&self, view: &ClusterView, serving: &Serving, left: &str) -> Result<Option<String>, Error> {
-        let is_ours = |promotion: Promotion| promotion.reign < serving.reign && serving.promotions.contains(&promotion);
-        for id in self.store.open_forks(&view.name, left).await? {
-            let fork = Place::open(&self.store, &view.name, &id).fork().await?;
-            if fork.is_some_and(|fork| fork.of == left && fork.noticed_in.is_some_and(is_ours)) {
+    async fn fork_of_former_primary(
+        &self,
+        view: &ClusterView,
+        primary: &PrimaryInfo,
+        parent: &str,
+    ) -> Result<Option<String>, Error> {
+        let is_ours = |promotion: Promotion| promotion.epoch_id < primary.reign && primary.promotions.contains(&promotion);
+        for id in self.store.open_forks(&view.name, parent).await? {
+            let fork = BackupHistory::open(&self.store, &view.name, &id).fork().await?;
+            if fork.is_some_and(|fork| fork.parent == parent && fork.detected_in.is_some_and(is_ours)) {
                 return Ok(Some(id));
             }
         }
@@ -143,33 +154,33 @@ impl Archive {
 
 impl PrimaryTasks {
     pub(super) fn rescan(&self) {
-        self.keeper.iter().for_each(Retention::look_again);
+        self.retention.iter().for_each(Retention::rescan);
     }
 
     pub(super) fn suspects_fork(&self) -> bool {
         self.suspicion.is_some()
     }
 
-    async fn check(&mut self, serving: &Serving) -> Result<(), Error> {
+    async fn check_fork(&mut self, primary: &PrimaryInfo) -> Result<(), Error> {
         if Instant::now() < self.next_check {
             return Ok(());
         }
-        if self.shipper.check_epochs(serving).await? {
+        if self.shipper.check_epochs(primary).await? {
             tracing::warn!("Objects were deleted from the backup repository");
-            self.place.found(&self.founding).await?;
+            self.history.initialize(&self.record).await?;
             self.rescan();
         }
-        self.next_check = Instant::now() + CHECK;
+        self.next_check = Instant::now() + FORK_CHECK_INTERVAL;
         Ok(())
     }
 
-    /// Notes a sighting of a fork. Returns the ID of the new history once it is certain.
-    fn confirm(&mut self, reign: Reign) -> Option<String> {
-        self.suspicion.take_if(|suspicion| suspicion.reign != reign);
+    /// Records that a fork was detected. Returns the ID of the new history once the fork is confirmed.
+    fn confirm_fork(&mut self, span: EpochId) -> Option<String> {
+        self.suspicion.take_if(|suspicion| suspicion.span != span);
         let suspicion = self.suspicion.get_or_insert_with(|| {
-            let id = fork::id(&self.founding.id, regent_node::random::number() as u32);
-            Suspicion { reign, since: Instant::now(), id }
+            let id = fork::id(&self.record.id, regent_node::random::number() as u32);
+            SuspectedFork { span, since: Instant::now(), id }
         });
-        (suspicion.since.elapsed() >= CONFIRM).then(|| suspicion.id.clone())
+        (suspicion.since.elapsed() >= FORK_CONFIRM_DELAY).then(|| suspicion.id.clone())
     }
 }

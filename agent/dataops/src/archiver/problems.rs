@@ -1,7 +1,7 @@
-//! What an operator must know about the backup repository, as the status says it. Pure.
+//! Status messages for problems with the backup repository. Pure.
 
 use jiff::{SignedDuration, Timestamp};
-use regent_archive::layout::cluster_and_life;
+use regent_archive::layout::split_history_id;
 use regent_archive::{Damage, Failure, Overview};
 use regent_core::Reason;
 
@@ -35,8 +35,8 @@ pub(super) fn failure(Failure { task, member, error, .. }: &Failure) -> String {
     format!("the last {} failed: {error} (on {member})", task.name())
 }
 
-pub(super) fn missed(what: &str, due: Option<Timestamp>, now: Timestamp) -> Option<String> {
-    due.filter(|due| *due < now).map(|_| format!("the scheduled {what} is overdue: read the archiver's log on the replicas"))
+pub(super) fn overdue(task: &str, due: Option<Timestamp>, now: Timestamp) -> Option<String> {
+    due.filter(|due| *due < now).map(|_| format!("the scheduled {task} is overdue: read the archiver's log on the replicas"))
 }
 
 /// For the history of a cluster that this one was restored from, and that may still exist.
@@ -46,7 +46,7 @@ pub(super) fn past_deadline(history: &str, backups: &Overview, after_days: u32, 
         format!(
             "backups of the cluster that this one was restored from are past the disposal deadline: if it is gone, run \
              `regent dispose --cluster-id {}`",
-            cluster_and_life(history).0
+            split_history_id(history).0
         )
     })
 }

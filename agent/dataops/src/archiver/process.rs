@@ -7,22 +7,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-const LOOK: Duration = Duration::from_millis(200);
-/// Until it is started again.
-const PAUSE: Duration = Duration::from_secs(5);
-/// For its end, until it is killed.
-const ENDS: Duration = super::shutdown::UPLOAD.saturating_add(Duration::from_secs(3));
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const RESTART_DELAY: Duration = Duration::from_secs(5);
+/// Time between SIGTERM and SIGKILL.
+const STOP_TIMEOUT: Duration = super::shutdown::UPLOAD_TIMEOUT.saturating_add(Duration::from_secs(3));
 
-/// Lives as long as this does.
+/// Dropping it stops the archiver.
 pub struct ArchiverProcess {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-// === impl ArchiverProcess ===
-
 impl ArchiverProcess {
-    /// `regent archive` for this settings file.
     pub fn start(config: &Path) -> Self {
         let (config, stop) = (config.to_owned(), Arc::new(AtomicBool::new(false)));
         let stopped = Arc::clone(&stop);
@@ -32,9 +28,9 @@ impl ArchiverProcess {
                     Ok(child) => watch(child, &stopped),
                     Err(error) => eprintln!("regent: cannot start `regent archive`: {error}"),
                 }
-                let again = Instant::now() + PAUSE;
-                while !stopped.load(Ordering::Relaxed) && Instant::now() < again {
-                    thread::sleep(LOOK);
+                let restart_at = Instant::now() + RESTART_DELAY;
+                while !stopped.load(Ordering::Relaxed) && Instant::now() < restart_at {
+                    thread::sleep(POLL_INTERVAL);
                 }
             }
         });
@@ -56,20 +52,20 @@ fn spawn(config: &PathBuf) -> std::io::Result<Child> {
 }
 
 fn watch(mut child: Child, stopped: &AtomicBool) {
-    let mut until = None;
+    let mut deadline = None;
     loop {
         if !matches!(child.try_wait(), Ok(None)) {
             return;
         }
         if stopped.load(Ordering::Relaxed) {
-            let until = *until.get_or_insert_with(|| {
+            let deadline = *deadline.get_or_insert_with(|| {
                 super::base_backups::terminate(&child);
-                Instant::now() + ENDS
+                Instant::now() + STOP_TIMEOUT
             });
-            if Instant::now() > until {
+            if Instant::now() > deadline {
                 let _killed = child.kill();
             }
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
 }

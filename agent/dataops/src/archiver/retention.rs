@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use regent_archive::{BaseId, Error, Place};
+use regent_archive::{BackupHistory, BaseId, Error};
 use regent_core::backup::Drill;
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinHandle, spawn_local};
@@ -21,31 +21,30 @@ use super::disposals::Disposals;
 use super::inventory::Inventory;
 use super::scan::Scope;
 
-/// How often the store is asked which bases there are.
-const LOOK: Duration = Duration::from_secs(30);
+/// How often the repository's base backups are listed.
+const LIST_INTERVAL: Duration = Duration::from_secs(30);
 /// The same for a directory, whose requests are free.
-const LOOK_IN_DIRECTORY: Duration = Duration::from_secs(10);
-/// Everything is read again, and what is too old removed, after this time for each request that it took. Within these bounds.
-const READ_PER_REQUEST: Duration = Duration::from_secs(1);
-const READ: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(900)];
+const DIR_LIST_INTERVAL: Duration = Duration::from_secs(10);
+/// Delay until the next full scan and expiry, per request of the last scan. The total is clamped to `RESCAN_RANGE`.
+const RESCAN_PER_REQUEST: Duration = Duration::from_secs(1);
+const RESCAN_RANGE: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(900)];
 
-/// A clock may gain so much by honest corrections.
-const LEAP: Duration = Duration::from_secs(3600);
+/// The largest forward jump that counts as a legitimate clock correction.
+const MAX_CLOCK_JUMP: Duration = Duration::from_secs(3600);
 
-/// Works while this member stores the log; ends with this.
+/// The retention task, which runs while this member archives. Dropping it aborts the task.
 pub(super) struct Retention {
-    news: watch::Receiver<RetentionReport>,
-    again: Rc<Notify>,
+    report: watch::Receiver<RetentionReport>,
+    rescan: Rc<Notify>,
     task: JoinHandle<()>,
 }
 
-/// What was found out last.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RetentionReport {
-    /// With the moment at which the reading began.
-    pub(super) seen: Option<(Instant, Arc<Inventory>)>,
-    /// What is wrong with the store; empty: nothing.
-    pub(super) trouble: String,
+    /// Includes the start time of the scan.
+    pub(super) inventory: Option<(Instant, Arc<Inventory>)>,
+    /// Empty if the repository has no problem.
+    pub(super) problem: String,
     pub(super) drill: Option<Drill>,
 }
 
@@ -59,7 +58,6 @@ struct Listing {
     drill: Option<Drill>,
 }
 
-/// What was read last.
 struct CachedCatalog {
     listing: Listing,
     inventory: Arc<Inventory>,
@@ -68,57 +66,54 @@ struct CachedCatalog {
     clock: Timestamp,
     at: Instant,
     valid_for: Duration,
-    /// Why something stays that should go.
-    trouble: String,
+    /// Why expired backups could not be deleted.
+    problem: String,
 }
 
-/// Whether a base backup or a dump was finished or verified since. That is asked of these alone: the whole store has many names.
-async fn has_advanced(place: &Place, CachedCatalog { listing, inventory, .. }: &CachedCatalog) -> bool {
+/// Whether a base backup or dump was finished or verified since the scan. Probing these avoids a large full listing.
+async fn has_advanced(history: &BackupHistory, CachedCatalog { listing, inventory, .. }: &CachedCatalog) -> bool {
     // A directory still lists the names of expired backups.
-    let is_recent = |id: &&BaseId| id.time().is_some_and(|begun| Timestamp::now().duration_since(begun).as_hours() < 48);
+    let is_recent = |id: &&BaseId| id.time().is_some_and(|started| Timestamp::now().duration_since(started).as_hours() < 48);
     let is_listed = |id: &BaseId| inventory.bases.iter().chain(&inventory.dumps).any(|base| base.id == id.to_string());
     for base in listing.bases.iter().filter(is_recent).filter(|id| !is_listed(id)) {
-        if place.manifest(base).await.is_ok() {
+        if history.manifest(base).await.is_ok() {
             return true;
         }
     }
     for dump in listing.dumps.iter().filter(is_recent).filter(|id| !is_listed(id)) {
-        if place.dumps().has(dump).await {
+        if history.dumps().has(dump).await {
             return true;
         }
     }
     let unverified = inventory.bases.last().filter(|base| base.is_usable() && !base.verified);
     let Some(base) = unverified.and_then(|base| base.id.parse().ok()) else { return false };
-    place.verification(&base).await.is_ok_and(|verified| verified.is_some())
+    history.verification(&base).await.is_ok_and(|verified| verified.is_some())
 }
 
-/// The time by which backups grow old: a clock that leaps ahead removes none.
-fn believed(now: Timestamp, begun: Timestamp, passed: Duration) -> Timestamp {
-    now.min(begun.checked_add(passed + LEAP).unwrap_or(now))
+/// The time by which backups age. It is capped so that a forward clock jump expires none.
+fn trusted_time(now: Timestamp, started: Timestamp, elapsed: Duration) -> Timestamp {
+    now.min(started.checked_add(elapsed + MAX_CLOCK_JUMP).unwrap_or(now))
 }
-
-// === impl Retention ===
 
 impl Retention {
     /// Call it within a [`tokio::task::LocalSet`].
-    pub(super) fn start(kept: Scope, disposals: Disposals) -> Self {
-        let (tell, news) = watch::channel(RetentionReport::default());
-        let again = Rc::new(Notify::new());
-        let task = spawn_local(kept.look_after(disposals, tell, Rc::clone(&again)));
-        Self { news, again, task }
+    pub(super) fn start(scope: Scope, disposals: Disposals) -> Self {
+        let (sender, report) = watch::channel(RetentionReport::default());
+        let rescan = Rc::new(Notify::new());
+        let task = spawn_local(scope.run_retention(disposals, sender, Rc::clone(&rescan)));
+        Self { report, rescan, task }
     }
 
-    /// Returns when something new was found out.
-    pub(super) async fn comes(&mut self) -> RetentionReport {
-        if self.news.changed().await.is_err() {
+    pub(super) async fn next_report(&mut self) -> RetentionReport {
+        if self.report.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
-        self.news.borrow_and_update().clone()
+        self.report.borrow_and_update().clone()
     }
 
-    /// What is known does not hold any more: everything is read anew.
-    pub(super) fn look_again(&self) {
-        self.again.notify_one();
+    /// Discards the cached catalog and triggers a full scan.
+    pub(super) fn rescan(&self) {
+        self.rescan.notify_one();
     }
 }
 
@@ -128,68 +123,67 @@ impl Drop for Retention {
     }
 }
 
-// === impl Scope ===
-
 impl Scope {
-    async fn look_after(self, mut disposals: Disposals, tell: watch::Sender<RetentionReport>, again: Rc<Notify>) {
-        let (mut known, begun) = (None, (Timestamp::now(), Instant::now()));
+    async fn run_retention(self, mut disposals: Disposals, sender: watch::Sender<RetentionReport>, rescan: Rc<Notify>) {
+        let (mut cache, started) = (None, (Timestamp::now(), Instant::now()));
         loop {
-            let now = believed(Timestamp::now(), begun.0, begun.1.elapsed());
-            let looked = Instant::now();
-            let result = self.look(&mut known, &tell, now).await;
-            let (is_readable, trouble) = (result.is_ok(), result.unwrap_or_else(|error| error.to_string()));
-            // After a failed look, the alert must not wait for more requests to time out.
-            if let Some(scanned) = known.as_ref().filter(|_| is_readable)
+            let now = trusted_time(Timestamp::now(), started.0, started.1.elapsed());
+            let polled_at = Instant::now();
+            let result = self.poll(&mut cache, &sender, now).await;
+            let (is_readable, problem) = (result.is_ok(), result.unwrap_or_else(|error| error.to_string()));
+            // After a failed poll, the alert must not wait for more requests to time out.
+            if let Some(scanned) = cache.as_ref().filter(|_| is_readable)
                 // A directory has no clock of its own that could confirm a jump.
                 && let now = if self.store.is_directory() { scanned.clock } else { now }
-                && Box::pin(disposals.step(&self, &scanned.owned, now, scanned.at >= looked)).await
+                && Box::pin(disposals.step(&self, &scanned.owned, now, scanned.at >= polled_at)).await
             {
-                known = None;
-                let _repeated_soon = self.look(&mut known, &tell, now).await;
+                cache = None;
+                let _repeated_soon = self.poll(&mut cache, &sender, now).await;
             }
-            let trouble = disposals.trouble.clone().filter(|_| trouble.is_empty()).unwrap_or(trouble);
-            let is_new = tell.send_if_modified(|news| std::mem::replace(&mut news.trouble, trouble.clone()) != trouble);
-            if is_new && !trouble.is_empty() {
-                tracing::warn!("{trouble}");
+            let problem = disposals.error.clone().filter(|_| problem.is_empty()).unwrap_or(problem);
+            let is_new = sender.send_if_modified(|report| std::mem::replace(&mut report.problem, problem.clone()) != problem);
+            if is_new && !problem.is_empty() {
+                tracing::warn!("{problem}");
             }
             tokio::select! {
-                () = sleep(if self.store.is_directory() { LOOK_IN_DIRECTORY } else { LOOK }) => {}
-                () = again.notified() => known = None,
+                () = sleep(if self.store.is_directory() { DIR_LIST_INTERVAL } else { LIST_INTERVAL }) => {}
+                () = rescan.notified() => cache = None,
             }
         }
     }
 
-    /// Reads the store when something is new there, or from time to time, and removes what is too old. Returns what a person should mend.
-    async fn look(
+    /// Scans the repository and deletes expired backups, if it changed or the cache is stale. Returns any problem to report.
+    async fn poll(
         &self,
-        known: &mut Option<CachedCatalog>,
-        tell: &watch::Sender<RetentionReport>,
+        cache: &mut Option<CachedCatalog>,
+        sender: &watch::Sender<RetentionReport>,
         now: Timestamp,
     ) -> Result<String, Error> {
-        let (at, place) = (Instant::now(), self.place(&self.founding));
-        let listing = Box::pin(self.listing(&place)).await?;
-        if let Some(known) = known.as_ref().filter(|known| known.listing == listing && known.at.elapsed() < known.valid_for)
-            && !has_advanced(&place, known).await
+        let (at, history) = (Instant::now(), self.place(&self.history_id));
+        let listing = Box::pin(self.listing(&history)).await?;
+        if let Some(cache) = cache.as_ref().filter(|cache| cache.listing == listing && cache.at.elapsed() < cache.valid_for)
+            && !has_advanced(&history, cache).await
         {
-            return Ok(known.trouble.clone());
+            return Ok(cache.problem.clone());
         }
         let reads = || u32::try_from(self.store.requests().get + self.store.requests().list).unwrap_or(u32::MAX);
         let (before, scan) = (reads(), Box::pin(self.scan(&listing.forks, now)).await?);
         let (valid_for, inventory) =
-            ((READ_PER_REQUEST * (reads() - before)).clamp(READ[0], READ[1]), Arc::new(scan.inventory.clone()));
-        // People need not wait until all is tidy.
-        tell.send_modify(|news| (news.seen, news.drill) = (Some((at, Arc::clone(&inventory))), listing.drill.clone()));
+            ((RESCAN_PER_REQUEST * (reads() - before)).clamp(RESCAN_RANGE[0], RESCAN_RANGE[1]), Arc::new(scan.inventory.clone()));
+        // Publish first, so that users need not wait for the deletions.
+        sender
+            .send_modify(|report| (report.inventory, report.drill) = (Some((at, Arc::clone(&inventory))), listing.drill.clone()));
         let failure = Box::pin(scan.expire(&self.backup)).await.err();
-        let trouble = failure.map(|error| format!("cannot delete expired backups: {error}")).unwrap_or_default();
+        let problem = failure.map(|error| format!("cannot delete expired backups: {error}")).unwrap_or_default();
         let (owned, clock) = (scan.owned, scan.clock);
-        *known = Some(CachedCatalog { listing, inventory, owned, clock, at, valid_for, trouble: trouble.clone() });
-        Ok(trouble)
+        *cache = Some(CachedCatalog { listing, inventory, owned, clock, at, valid_for, problem: problem.clone() });
+        Ok(problem)
     }
 
-    async fn listing(&self, place: &Place) -> Result<Listing, Error> {
-        let (dumps, forks) = (place.dumps(), self.store.open_forks(&self.cluster, &self.founding));
+    async fn listing(&self, history: &BackupHistory) -> Result<Listing, Error> {
+        let (dumps, forks) = (history.dumps(), self.store.open_forks(&self.cluster, &self.history_id));
         let (bases, dumps, outcomes, forks, drill) =
-            tokio::try_join!(place.base_names(), dumps.names(), place.outcome_names(), forks, place.last_drill())?;
+            tokio::try_join!(history.base_names(), dumps.names(), history.outcome_names(), forks, history.last_drill())?;
         Ok(Listing { bases, dumps, outcomes, forks, drill })
     }
 }
@@ -199,9 +193,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_leaps_a_month_ahead_ages_backups_by_an_hour() {
+    fn clock_jump_of_a_month_ages_backups_by_an_hour() {
         let at = |second| Timestamp::from_second(second).expect("an instant");
-        let after_a_minute = |clock| believed(at(clock), at(0), Duration::from_secs(60));
+        let after_a_minute = |clock| trusted_time(at(clock), at(0), Duration::from_secs(60));
         assert_eq!([61, 30 * 86_400, -500].map(after_a_minute), [at(61), at(3660), at(-500)]);
     }
 }

@@ -1,20 +1,20 @@
 //! Reads all backup histories of the cluster, and plans the restore of the latest state as `regent restore --latest` would.
 
 use jiff::Timestamp;
-use regent_archive::catalogue::Base;
-use regent_archive::retention::{Expired, Spans};
-use regent_archive::{Dumps, Error, Life, Outline, Overview, Place, Schedule, Scrub, Store, Wish};
+use regent_archive::catalogue::BaseBackup;
+use regent_archive::retention::{Expired, RetentionPeriods};
+use regent_archive::{BackupHistory, Dumps, Error, Incarnation, Outline, Overview, RecoveryTarget, Repository, Schedule, Scrub};
 use regent_node::config::Backup;
 
 use super::inventory::{Current, History, Inventory};
 use crate::repository::related::{self, Related};
 
-/// Whose backups are read, and by which settings.
+/// The cluster whose backups are scanned, and its backup settings.
 pub(super) struct Scope {
-    pub(super) store: Store,
+    pub(super) store: Repository,
     /// The cluster's name, and the history that it writes to.
     pub(super) cluster: String,
-    pub(super) founding: String,
+    pub(super) history_id: String,
     pub(super) backup: Backup,
 }
 
@@ -25,34 +25,34 @@ pub(super) struct Scan {
     /// The histories in which this archiver may delete. None while a fork is open.
     pub(super) owned: Vec<String>,
     expiries: Vec<Expiry>,
-    dumps: Vec<Base>,
+    dumps: Vec<BaseBackup>,
 }
 
 struct Expiry {
-    place: Place,
+    history: BackupHistory,
     expired: Expired,
     dumps: Dumps,
     keeps_newest_dump: bool,
 }
 
 /// A history without its archive, which takes the most memory.
-struct Listed {
-    life: Life,
+struct ListedHistory {
+    incarnation: Incarnation,
     scrub: Scrub,
     dumps: Dumps,
     stored_dumps: Overview,
 }
 
-impl Listed {
-    async fn read(place: Place) -> Result<Self, Error> {
-        let ((scrub, names), dumps) = (tokio::try_join!(place.last_scrub(), place.base_names())?, place.dumps());
-        place.assume(&scrub.damage);
-        let (life, stored_dumps) = tokio::try_join!(Life::read(place, names), dumps.overview(&scrub.damage))?;
-        Ok(Self { life, scrub, dumps, stored_dumps })
+impl ListedHistory {
+    async fn read(history: BackupHistory) -> Result<Self, Error> {
+        let ((scrub, names), dumps) = (tokio::try_join!(history.last_scrub(), history.base_names())?, history.dumps());
+        history.assume_damaged(&scrub.damage);
+        let (incarnation, stored_dumps) = tokio::try_join!(Incarnation::read(history, names), dumps.overview(&scrub.damage))?;
+        Ok(Self { incarnation, scrub, dumps, stored_dumps })
     }
 
     async fn outline(&self) -> Result<Outline, Error> {
-        let mut outline = self.life.outline().await?;
+        let mut outline = self.incarnation.outline().await?;
         outline.skip_other_keys();
         Ok(outline)
     }
@@ -63,29 +63,30 @@ impl Listed {
 }
 
 impl Scope {
-    pub(super) fn new(store: &Store, cluster: &str, founding: &str, backup: &Backup) -> Self {
-        Self { store: store.clone(), cluster: cluster.to_owned(), founding: founding.to_owned(), backup: backup.clone() }
+    pub(super) fn new(store: &Repository, cluster: &str, history_id: &str, backup: &Backup) -> Self {
+        Self { store: store.clone(), cluster: cluster.to_owned(), history_id: history_id.to_owned(), backup: backup.clone() }
     }
 
-    pub(super) fn place(&self, history: &str) -> Place {
-        Place::open(&self.store, &self.cluster, history)
+    pub(super) fn place(&self, history: &str) -> BackupHistory {
+        BackupHistory::open(&self.store, &self.cluster, history)
     }
 
     pub(super) fn schedule(&self) -> Option<Schedule> {
-        Schedule::read(self.backup.at.as_deref(), &self.cluster).ok()
+        Schedule::parse(self.backup.at.as_deref(), &self.cluster).ok()
     }
 
     /// `forks` are the open forks of the current history.
     pub(super) async fn scan(&self, forks: &[String], now: Timestamp) -> Result<Scan, Error> {
-        let (own, others) = tokio::try_join!(Listed::read(self.place(&self.founding)), self.others())?;
+        let (own, others) = tokio::try_join!(ListedHistory::read(self.place(&self.history_id)), self.other_histories())?;
         let mut outline = own.outline().await?;
-        let refusal = Box::pin(outline.check(&Wish::Latest, &[])).await?.err().map(|refusal| refusal.why);
-        let current = Current { refusal, failures: own.life.place.failures().await?, forks };
+        let refusal = Box::pin(outline.check(&RecoveryTarget::Latest, &[])).await?.err().map(|refusal| refusal.why);
+        let current = Current { refusal, failures: own.incarnation.place.failures().await?, forks };
         let clock = outline.retention_clock(&self.backup.keep, now);
         let owned = || others.iter().filter(|(related, ..)| related.is_owned).map(|(_, listed, _)| listed).chain([&own]);
-        // A backup that a wrong clock has dated takes no week or month from the others.
-        let bases = owned().flat_map(|listed| &listed.life.bases).filter(|base| base.manifest.at <= clock);
-        let (spans, dumps) = (self.backup.keep.spans(bases, clock), owned().flat_map(|listed| listed.stored_dumps.bases.clone()));
+        // Future-dated backups must not take a weekly or monthly retention slot from the others.
+        let bases = owned().flat_map(|listed| &listed.incarnation.bases).filter(|base| base.manifest.at <= clock);
+        let (spans, dumps) =
+            (self.backup.keep.periods(bases, clock), owned().flat_map(|listed| listed.stored_dumps.bases.clone()));
         let mut scan =
             Scan { inventory: Inventory::default(), clock, owned: Vec::new(), expiries: Vec::new(), dumps: dumps.collect() };
         let is_restorable = current.refusal.is_none();
@@ -100,44 +101,51 @@ impl Scope {
                 scan.expiries.push(self.expiry(&related.id, listed, &outline, &spans, own.stored_dumps.bases.is_empty()));
             }
         }
-        scan.inventory.complete(&own.history("", &outline), &current, self, now);
-        scan.expiries.push(self.expiry(&self.founding, &own, &outline, &spans, true));
-        scan.owned.push(self.founding.clone());
-        if forks != [self.founding.clone()] {
+        scan.inventory.add_current(&own.history("", &outline), &current, self, now);
+        scan.expiries.push(self.expiry(&self.history_id, &own, &outline, &spans, true));
+        scan.owned.push(self.history_id.clone());
+        if forks != [self.history_id.clone()] {
             (scan.owned, scan.expiries) = Default::default();
         }
         Ok(scan)
     }
 
-    fn expiry(&self, id: &str, listed: &Listed, outline: &Outline, spans: &Spans, keeps_newest_dump: bool) -> Expiry {
-        let expired = outline.expired(spans, &listed.life.names, id == self.founding);
-        Expiry { place: self.place(id), expired, dumps: listed.dumps.clone(), keeps_newest_dump }
+    fn expiry(
+        &self,
+        id: &str,
+        listed: &ListedHistory,
+        outline: &Outline,
+        spans: &RetentionPeriods,
+        keeps_newest_dump: bool,
+    ) -> Expiry {
+        let expired = outline.expired(spans, &listed.incarnation.names, id == self.history_id);
+        Expiry { history: self.place(id), expired, dumps: listed.dumps.clone(), keeps_newest_dump }
     }
 
-    /// The other histories, and whether a restore reads each by itself for earlier times.
-    async fn others(&self) -> Result<Vec<(Related, Listed, bool)>, Error> {
-        let (mut fork, mut others) = (self.place(&self.founding).fork().await?, Vec::new());
-        let own = regent_archive::layout::cluster_and_life(&self.founding);
-        for related in related::of(&self.store, &self.cluster, &self.founding).await?.into_iter().rev() {
-            let (mut place, (cluster_id, life)) =
-                (self.place(&related.id), regent_archive::layout::cluster_and_life(&related.id));
+    /// The other histories, each with whether a restore to an earlier time uses it automatically.
+    async fn other_histories(&self) -> Result<Vec<(Related, ListedHistory, bool)>, Error> {
+        let (mut fork, mut others) = (self.place(&self.history_id).fork().await?, Vec::new());
+        let own = regent_archive::layout::split_history_id(&self.history_id);
+        for related in related::of(&self.store, &self.cluster, &self.history_id).await?.into_iter().rev() {
+            let (mut history, (cluster_id, incarnation)) =
+                (self.place(&related.id), regent_archive::layout::split_history_id(&related.id));
             // Later incarnations were rolled back.
-            let mut is_past = cluster_id == own.0 && life < own.1;
-            if let Some(left) = fork.take_if(|fork| fork.of == related.id) {
-                (fork, place, is_past) = (place.fork().await?, place.before(&left), true);
+            let mut is_past = cluster_id == own.0 && incarnation < own.1;
+            if let Some(left) = fork.take_if(|fork| fork.parent == related.id) {
+                (fork, history, is_past) = (history.fork().await?, history.before_fork(&left), true);
             }
-            others.insert(0, (related, Listed::read(place).await?, is_past));
+            others.insert(0, (related, ListedHistory::read(history).await?, is_past));
         }
         Ok(others)
     }
 }
 
 impl Scan {
-    /// Deletes what has expired. A failure in one history does not spare the others.
+    /// Deletes expired backups. A failure in one history does not stop the others.
     pub(super) async fn expire(&self, backup: &Backup) -> Result<(), Error> {
         let mut result = Ok(());
-        for Expiry { place, expired, dumps, keeps_newest_dump } in &self.expiries {
-            result = result.and(place.expire(expired).await);
+        for Expiry { history, expired, dumps, keeps_newest_dump } in &self.expiries {
+            result = result.and(history.expire(expired).await);
             result = result.and(dumps.expire(&backup.keep, &self.dumps, self.clock, *keeps_newest_dump).await);
         }
         result

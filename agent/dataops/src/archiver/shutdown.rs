@@ -10,16 +10,15 @@ use regent_node::clock;
 use regent_node::state::final_position::{self, FinalPosition};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Archive;
+use super::Archiver;
 
-/// The limit of the upload when this process is exiting.
-pub(super) const UPLOAD: Duration = Duration::from_secs(20);
+/// Limits the final upload when this process is exiting.
+pub(super) const UPLOAD_TIMEOUT: Duration = Duration::from_secs(20);
 /// If the agent got the same signal, its status shows that within this time.
-const SAME_SIGNAL: Duration = Duration::from_millis(500);
+const SIGNAL_GRACE: Duration = Duration::from_millis(500);
 const POLL: Duration = Duration::from_secs(1);
 
-/// Returns when the agent has left a final position.
-pub(super) async fn announced(directory: &Path) {
+pub(super) async fn await_final_position(directory: &Path) {
     loop {
         sleep(POLL).await;
         if final_position::read(directory).is_some() {
@@ -28,9 +27,7 @@ pub(super) async fn announced(directory: &Path) {
     }
 }
 
-// === impl Archive ===
-
-impl Archive {
+impl Archiver {
     pub(super) fn final_position(&self) -> Option<FinalPosition> {
         final_position::read(self.config.exchange())
     }
@@ -40,13 +37,13 @@ impl Archive {
         let Some(end) = self.final_position() else { return Ok(false) };
         let Some(view) = self.last_view.clone() else { return Ok(false) };
         // A later primary archives these commits itself, and the local files may have been replaced since.
-        let is_current = (&view.cluster_id, view.life) == (&end.cluster_id, end.life) && view.epoch <= end.epoch;
+        let is_current = (&view.cluster_id, view.life) == (&end.cluster_id, end.incarnation) && view.epoch <= end.epoch;
         if is_current {
-            let at = clock::instant(end.at_ms).context("the final position has an invalid time")?;
-            let serving = self.serving(&view, end.epoch, end.position, at);
-            match self.upload(&view, &serving).await {
-                Ok(()) => tracing::info!(position = %serving.held, "Archived the last commit before the shutdown"),
-                // Without a lease, a successor cannot be told from another copy of the cluster.
+            let at = clock::from_unix_ms(end.at_ms).context("the final position has an invalid time")?;
+            let primary = self.primary_info(&view, end.epoch, end.position, at);
+            match self.upload(&view, &primary).await {
+                Ok(()) => tracing::info!(position = %primary.held, "Archived the last commit before the shutdown"),
+                // Without a lease, a successor is indistinguishable from another copy of the cluster.
                 Err(Error::Forked(_)) => tracing::warn!("Another primary writes to the archive: the last commits stay here"),
                 Err(error) => return Err(error.into()),
             }
@@ -57,28 +54,28 @@ impl Archive {
         Ok(is_current)
     }
 
-    /// The last work of this process.
+    /// Uploads the last commits and writes the status before the process exits.
     pub(super) async fn finish(&mut self) {
-        let _late = timeout(self.config.hand_over_patience() + self.config.stop_patience(), self.outlast_primary()).await;
-        if let Err(error) = timeout(UPLOAD, self.upload_tail()).await.unwrap_or_else(|_| Err(anyhow!("timed out"))) {
+        let _timed_out = timeout(self.config.switchover_timeout() + self.config.stop_timeout(), self.await_primary_stop()).await;
+        if let Err(error) = timeout(UPLOAD_TIMEOUT, self.upload_tail()).await.unwrap_or_else(|_| Err(anyhow!("timed out"))) {
             tracing::error!("The last commits are not archived until the next start: {error:#}");
         }
         self.status.write().await;
     }
 
     /// When all processes get SIGTERM at once, the primary still accepts writes for a moment.
-    async fn outlast_primary(&mut self) {
-        let began = Instant::now();
+    async fn await_primary_stop(&mut self) {
+        let started = Instant::now();
         loop {
-            let is_early = began.elapsed() < SAME_SIGNAL;
-            let Ok(view) = self.look().await else { return };
+            let is_early = started.elapsed() < SIGNAL_GRACE;
+            let Ok(view) = self.fetch_view().await else { return };
             let me = view.named(&self.config.member.name).filter(|me| me.epoch == view.epoch && view.primary == Some(me.id));
             // PostgreSQL's final position is read after the server has exited.
-            let is_coming = me.is_some_and(|me| me.leaving || (me.role == Role::Primary && (is_early || view.stopped)));
-            if !is_coming || self.final_position().is_some() {
+            let is_expected = me.is_some_and(|me| me.leaving || (me.role == Role::Primary && (is_early || view.stopped)));
+            if !is_expected || self.final_position().is_some() {
                 return;
             }
-            sleep(SAME_SIGNAL).await;
+            sleep(SIGNAL_GRACE).await;
         }
     }
 }

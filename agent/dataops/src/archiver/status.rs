@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use jiff::Timestamp;
-use regent_archive::{Shipped, Store};
+use regent_archive::{Repository, Shipped};
 use regent_core::Reason;
 use regent_core::backup::{BackupStatus, Requests};
 use regent_node::disk_reserve;
@@ -12,33 +12,31 @@ use regent_node::state::backup_status;
 use regent_node::state::backup_status::FILE;
 use tokio::time::Instant;
 
-use super::inventory::{joined, ms};
+use super::inventory::{merge_spans, ms};
 use super::retention::RetentionReport;
 use crate::restore;
 
-/// A base is tried out soon after it was stored, or not at all.
-const TRIED: Duration = Duration::from_secs(2 * 3600);
+/// A base backup is verified soon after its upload, or not at all.
+const VERIFIED_WITHIN: Duration = Duration::from_secs(2 * 3600);
 
-/// What is known.
-pub(super) struct Status {
+pub(super) struct StatusWriter {
     file: PathBuf,
     data: PathBuf,
-    /// Where the server has its log.
-    log: PathBuf,
-    now: BackupStatus,
-    /// For what was asked of it; and what the processes of ended backups have asked.
-    asked: Store,
-    others: Requests,
-    store: RepositoryState,
+    /// The server's WAL or binlog directory.
+    log_dir: PathBuf,
+    report: BackupStatus,
+    /// Counts this process's requests. `child_requests` has those of finished backup processes.
+    repository: Repository,
+    child_requests: Requests,
+    state: RepositoryState,
     archived: Option<Timestamp>,
-    /// When that was found, by this machine's clock as it is now.
+    /// The local wall-clock time when `archived` was last updated.
     archived_at: Option<Timestamp>,
-    /// Whether this member is primary, and ought to store the log.
-    serves: bool,
-    /// Why the log is not stored; empty: all is well.
+    is_primary: bool,
+    /// Why WAL or binlog archiving fails. Empty if it works.
     log_error: String,
-    /// Why the last base was not made here, and when it was begun: until anybody has made a later one.
-    failed: Option<(String, Timestamp)>,
+    /// Error and start time of the last local base backup. Cleared when any member takes a later one.
+    failure: Option<(String, Timestamp)>,
     member: String,
     interval_s: u64,
     history: String,
@@ -46,141 +44,137 @@ pub(super) struct Status {
     permission_check: Option<std::thread::JoinHandle<bool>>,
 }
 
-/// What was seen of the store since this member stores the log.
+/// What this member has observed in the repository since it started archiving.
 #[derive(Default)]
 struct RepositoryState {
-    /// When the reading began that is told.
-    read: Option<Instant>,
-    /// To which instants the present data can be brought, and those that a restore has replaced.
-    own: Vec<(u64, u64)>,
-    older: Vec<(u64, u64)>,
-    /// The log follows the newest base without a gap.
-    follows: bool,
-    /// When it began anew.
-    gap: Option<Instant>,
-    trouble: String,
-    /// That the newest base was not tried out, and since when that is seen.
-    untried: Option<(String, Instant)>,
-    /// What is wrong with the backup host.
-    host: String,
+    /// Start of the scan that is being reported.
+    scanned_at: Option<Instant>,
+    /// Recovery windows of the current history, and of histories that a restore has replaced.
+    windows: Vec<(u64, u64)>,
+    older_windows: Vec<(u64, u64)>,
+    /// The archived WAL or binlog has no gap after the newest base backup.
+    is_continuous: bool,
+    /// When archiving last resumed after a gap.
+    gap_at: Option<Instant>,
+    problem: String,
+    /// Warning that the newest base backup is unverified, and when it first appeared.
+    unverified: Option<(String, Instant)>,
+    host_problem: String,
     problems: Vec<String>,
-    /// Something could be restored at an earlier reading.
+    /// An earlier scan found a recovery window.
     was_restorable: bool,
 }
 
-/// Tells why backups cannot even begin.
-pub(super) async fn record_failure(directory: &Path, why: &str) {
-    // As if it were the primary's: figures and alerts must show it, and the next primary may be this one.
-    let known = backup_status::read(directory).unwrap_or_default();
-    let (stored, stored_ms, log_room) = (known.stored, known.stored_ms, known.log_room);
-    let (trouble, at_ms) = (why.to_owned(), ms(Timestamp::now()));
-    let (kept, member, history) = (known.kept, known.member, known.history);
-    let now = BackupStatus {
+/// Reports why the archiver cannot start.
+pub(super) async fn record_failure(directory: &Path, reason: &str) {
+    // Report as a primary would: metrics and alerts must show it, and this member may be promoted.
+    let last = backup_status::read(directory).unwrap_or_default();
+    let (stored, stored_ms, log_free) = (last.stored, last.stored_ms, last.log_room);
+    let (problem, at_ms) = (reason.to_owned(), ms(Timestamp::now()));
+    let (kept, member, history) = (last.kept, last.member, last.history);
+    let report = BackupStatus {
         archives: true,
-        trouble,
+        trouble: problem,
         at_ms,
         stored,
         stored_ms,
-        log_room,
+        log_room: log_free,
         kept,
         member,
         history,
         ..BackupStatus::default()
     };
-    write(&directory.join(FILE), &now).await;
+    write(&directory.join(FILE), &report).await;
 }
 
-/// Made anew each time: it need not survive a power cut, but is never read half.
-async fn write(file: &Path, now: &BackupStatus) {
-    let (path, text) = (file.to_owned(), serde_json::to_vec(now).unwrap_or_default());
+/// Replaces the file atomically. It need not survive a power failure.
+async fn write(file: &Path, report: &BackupStatus) {
+    let (path, text) = (file.to_owned(), serde_json::to_vec(report).unwrap_or_default());
     let write = move || regent_sys::file::write_shared(&path, text);
     if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
         tracing::warn!(%error, path = %file.display(), "Cannot write the backup status");
     }
 }
 
-fn has_base_since(told: &BackupStatus, since: Timestamp) -> bool {
-    told.newest().is_some_and(|base| base.at_ms >= ms(since))
+fn has_base_since(status: &BackupStatus, since: Timestamp) -> bool {
+    status.newest().is_some_and(|base| base.at_ms >= ms(since))
 }
 
-// === impl Status ===
-
-impl Status {
-    pub(super) fn new(directory: &Path, (data, log): (&Path, PathBuf), store: &Store) -> Self {
-        // The server goes on keeping what the store lacks, whatever becomes of this process.
-        let known = backup_status::read(directory).unwrap_or_default();
-        let (stored, stored_ms) = (known.stored, known.stored_ms);
+impl StatusWriter {
+    pub(super) fn new(directory: &Path, (data, log_dir): (&Path, PathBuf), store: &Repository) -> Self {
+        // Keep the archive position across restarts, so that the server still retains unarchived WAL or binlog.
+        let last = backup_status::read(directory).unwrap_or_default();
+        let (stored, stored_ms) = (last.stored, last.stored_ms);
         Self {
             file: directory.join(FILE),
-            now: BackupStatus { store: store.url().to_owned(), stored, stored_ms, ..BackupStatus::default() },
+            report: BackupStatus { store: store.url().to_owned(), stored, stored_ms, ..BackupStatus::default() },
             data: data.to_owned(),
-            log,
-            asked: store.clone(),
-            others: Requests::default(),
-            store: RepositoryState::default(),
+            log_dir,
+            repository: store.clone(),
+            child_requests: Requests::default(),
+            state: RepositoryState::default(),
             archived: None,
             archived_at: None,
-            serves: false,
+            is_primary: false,
             log_error: String::new(),
-            failed: None,
+            failure: None,
             member: String::new(),
             interval_s: 0,
-            history: known.history,
+            history: last.history,
             world_readable: false,
             permission_check: None,
         }
     }
 
-    pub(super) fn of_member(self, name: &str, interval_s: u64) -> Self {
+    pub(super) fn with_member(self, name: &str, interval_s: u64) -> Self {
         Self { member: name.to_owned(), interval_s, ..self }
     }
 
-    pub(super) fn writes_to(&mut self, history: String) {
+    pub(super) fn set_history(&mut self, history: String) {
         self.history = history;
     }
 
     /// The end of the archive, as this member last knew it.
     pub(super) fn archive_end(&self) -> Option<Timestamp> {
-        regent_node::clock::instant(self.now.stored_ms?)
+        regent_node::clock::from_unix_ms(self.report.stored_ms?)
     }
 
-    /// This member is not primary: another process stores the log.
-    pub(super) fn rests(&mut self) {
-        let BackupStatus { store, doing, stored, stored_ms, .. } = std::mem::take(&mut self.now);
-        self.now = BackupStatus { store, doing, stored, stored_ms, ..BackupStatus::default() };
-        (self.store, self.archived, self.archived_at, self.serves) = (RepositoryState::default(), None, None, false);
+    /// Clears the state that only a primary reports.
+    pub(super) fn set_replica(&mut self) {
+        let BackupStatus { store, doing, stored, stored_ms, .. } = std::mem::take(&mut self.report);
+        self.report = BackupStatus { store, doing, stored, stored_ms, ..BackupStatus::default() };
+        (self.state, self.archived, self.archived_at, self.is_primary) = (RepositoryState::default(), None, None, false);
     }
 
-    /// This member is primary.
-    pub(super) fn serves(&mut self) {
-        self.serves = true;
+    pub(super) fn set_primary(&mut self) {
+        self.is_primary = true;
     }
 
-    /// Nothing of these data is in the store yet.
-    pub(super) fn begins_anew(&mut self) {
-        self.rests();
-        (self.now.stored, self.now.stored_ms) = (None, None);
-        // Data that come back have their bases, and no later one is due that would end it.
-        self.failed = None;
+    /// Call this when the backup history changes.
+    pub(super) fn reset(&mut self) {
+        self.set_replica();
+        (self.report.stored, self.report.stored_ms) = (None, None);
+        // A history that returns after a rollback already has backups, so no new one would clear the failure.
+        self.failure = None;
     }
 
-    /// What the primary's process has told.
-    pub(super) fn follow(&mut self, told: BackupStatus) {
-        self.failed.take_if(|(_, begun)| has_base_since(&told, *begun));
-        if told.stored.is_some() {
-            (self.now.stored, self.now.stored_ms) = (told.stored, told.stored_ms);
+    /// Copies the archive position from the primary's status.
+    pub(super) fn follow(&mut self, primary: BackupStatus) {
+        self.failure.take_if(|(_, started)| has_base_since(&primary, *started));
+        if primary.stored.is_some() {
+            (self.report.stored, self.report.stored_ms) = (primary.stored, primary.stored_ms);
         }
     }
 
-    pub(super) fn shipped(&mut self, shipped: &Shipped) {
-        (self.now.stored, self.now.stored_ms) = (Some(shipped.reaches.clone()), Some(ms(shipped.complete)));
-        self.now.stored_bytes += shipped.stored;
+    pub(super) fn record_upload(&mut self, shipped: &Shipped) {
+        (self.report.stored, self.report.stored_ms) = (Some(shipped.reaches.clone()), Some(ms(shipped.complete)));
+        self.report.stored_bytes += shipped.stored;
         (self.archived, self.archived_at) = (Some(shipped.complete), Some(Timestamp::now()));
         if shipped.gap {
-            // Whatever base there is, the log does not follow it.
-            (self.store.gap, self.store.follows) = (Some(Instant::now()), false);
+            // No existing base backup has a continuous log any more.
+            (self.state.gap_at, self.state.is_continuous) = (Some(Instant::now()), false);
         }
-        self.extend();
+        self.extend_window();
     }
 
     /// Notes whether other users can read the backups. It reports the previous check, because a hung mount must delay nothing.
@@ -188,122 +182,123 @@ impl Status {
         if let Some(ended) = self.permission_check.take_if(|check| check.is_finished()) {
             self.world_readable = ended.join().unwrap_or(false);
         }
-        if self.permission_check.is_none() && self.asked.is_directory() {
-            let (store, cluster) = (self.asked.clone(), cluster.to_owned());
+        if self.permission_check.is_none() && self.repository.is_directory() {
+            let (store, cluster) = (self.repository.clone(), cluster.to_owned());
             self.permission_check = std::thread::Builder::new().spawn(move || store.is_world_readable(&cluster)).ok();
         }
     }
 
-    pub(super) fn host_trouble(&mut self, trouble: String) {
-        if !trouble.is_empty() && trouble != self.store.host {
-            tracing::warn!("{trouble}");
+    pub(super) fn set_host_problem(&mut self, problem: String) {
+        if !problem.is_empty() && problem != self.state.host_problem {
+            tracing::warn!("{problem}");
         }
-        self.store.host = trouble;
+        self.state.host_problem = problem;
     }
 
-    pub(super) fn doing(&mut self, what: &str) {
-        what.clone_into(&mut self.now.doing);
+    pub(super) fn set_activity(&mut self, activity: &str) {
+        activity.clone_into(&mut self.report.doing);
     }
 
-    /// The base that was `begun` here has ended; `why`: it has failed.
-    pub(super) fn base_ended(&mut self, begun: Timestamp, why: Option<String>) {
-        self.failed = why.inspect(|why| tracing::error!("{why}")).map(|why| (why, begun));
+    /// `reason` is set if the local base backup failed.
+    pub(super) fn backup_ended(&mut self, started: Timestamp, reason: Option<String>) {
+        self.failure = reason.inspect(|reason| tracing::error!("{reason}")).map(|reason| (reason, started));
     }
 
-    /// Takes what was found out about the store.
-    pub(super) fn look(&mut self, news: RetentionReport) {
-        let RetentionReport { seen, trouble, drill } = news;
-        (self.store.trouble, self.now.drill) = (trouble, drill);
-        // The same may be told again, and the log has grown since.
-        if let Some((begun, seen)) = seen.filter(|(begun, _)| self.store.read != Some(*begun)) {
-            let now = &mut self.now;
-            (now.bases, now.stored_bytes) = (seen.bases.clone(), seen.stored_bytes);
-            (now.planned, now.made, now.gaps) = (seen.planned, seen.made, seen.gaps);
-            (now.dumps, now.scrub_ms, now.damaged) = (seen.dumps.clone(), seen.scrub_ms, seen.damage.len() as u64);
-            (now.base_due_ms, now.verification_due_ms) = (seen.base_due_ms, seen.verification_due_ms);
-            let store = &mut self.store;
-            seen.problems.iter().filter(|new| !store.problems.contains(new)).for_each(|new| tracing::warn!("{new}"));
-            store.problems.clone_from(&seen.problems);
-            store.was_restorable |= !seen.own.is_empty();
-            store.read = Some(begun);
-            (store.own, store.older) = (seen.own.clone(), seen.older.clone());
-            if store.untried.as_ref().is_none_or(|(words, _)| *words != seen.untried) {
-                store.untried = Some((seen.untried.clone(), begun));
+    pub(super) fn apply_report(&mut self, update: RetentionReport) {
+        let RetentionReport { inventory: scan, problem, drill } = update;
+        (self.state.problem, self.report.drill) = (problem, drill);
+        // Skip a repeated report of the same scan: the archive has grown since.
+        if let Some((started, scan)) = scan.filter(|(started, _)| self.state.scanned_at != Some(*started)) {
+            let report = &mut self.report;
+            (report.bases, report.stored_bytes) = (scan.bases.clone(), scan.stored_bytes);
+            (report.planned, report.made, report.gaps) = (scan.planned, scan.completed, scan.gaps);
+            (report.dumps, report.scrub_ms, report.damaged) = (scan.dumps.clone(), scan.scrub_ms, scan.damage.len() as u64);
+            (report.base_due_ms, report.verification_due_ms) = (scan.base_due_ms, scan.verification_due_ms);
+            let state = &mut self.state;
+            scan.problems.iter().filter(|new| !state.problems.contains(new)).for_each(|new| tracing::warn!("{new}"));
+            state.problems.clone_from(&scan.problems);
+            state.was_restorable |= !scan.windows.is_empty();
+            state.scanned_at = Some(started);
+            (state.windows, state.older_windows) = (scan.windows.clone(), scan.older_windows.clone());
+            if state.unverified.as_ref().is_none_or(|(text, _)| *text != scan.unverified) {
+                state.unverified = Some((scan.unverified.clone(), started));
             }
-            store.follows = seen.follows && store.gap.is_none_or(|gap| gap < begun);
-            now.needs_base = !store.follows || seen.wants_base;
+            state.is_continuous = scan.is_continuous && state.gap_at.is_none_or(|gap| gap < started);
+            report.needs_base = !state.is_continuous || scan.wants_base;
         }
-        self.extend();
-        self.say();
+        self.extend_window();
+        self.update_problems();
     }
 
-    /// The log has grown since the store was read.
-    fn extend(&mut self) {
-        // What is not known yet is not told as if there were nothing. That it cannot be read at all must raise alerts.
-        let is_known = self.archived.is_some() && (self.store.read.is_some() || !self.store.trouble.is_empty());
-        self.now.archives = is_known || (self.serves && !self.log_error.is_empty());
-        let archived = self.archived.filter(|_| self.store.follows).map(ms);
-        if let (Some(archived), Some((_, last))) = (archived, self.store.own.last_mut()) {
+    /// Extends the recovery window by what was archived since the scan.
+    fn extend_window(&mut self) {
+        // An unscanned repository must not be reported as empty, but an unreadable one must raise alerts.
+        let is_known = self.archived.is_some() && (self.state.scanned_at.is_some() || !self.state.problem.is_empty());
+        self.report.archives = is_known || (self.is_primary && !self.log_error.is_empty());
+        let archived = self.archived.filter(|_| self.state.is_continuous).map(ms);
+        if let (Some(archived), Some((_, last))) = (archived, self.state.windows.last_mut()) {
             *last = archived.max(*last);
         }
-        // What a clock has said that was set back since would keep alerts quiet until then.
+        // After the clock is set back, a future timestamp would suppress alerts until then.
         let latest = self.archived_at.map_or(u64::MAX, ms);
-        self.now.restorable_ms = self.store.own.last().map(|(_, last)| latest.min(*last));
-        self.now.window = joined(self.store.older.iter().chain(&self.store.own).copied());
+        self.report.restorable_ms = self.state.windows.last().map(|(_, last)| latest.min(*last));
+        self.report.window = merge_spans(self.state.older_windows.iter().chain(&self.state.windows).copied());
     }
 
-    /// What is wrong with the log on its way; the rest is told beside it.
-    pub(super) fn trouble(&mut self, log: Option<String>) {
-        let log = log.unwrap_or_default();
-        if !log.is_empty() && log != self.log_error {
-            tracing::warn!("{log}");
+    /// Sets or clears the WAL or binlog archiving error. Other problems are reported alongside it.
+    pub(super) fn set_log_error(&mut self, error: Option<String>) {
+        let error = error.unwrap_or_default();
+        if !error.is_empty() && error != self.log_error {
+            tracing::warn!("{error}");
         }
-        self.log_error = log;
-        self.extend();
-        self.say();
+        self.log_error = error;
+        self.extend_window();
+        self.update_problems();
     }
 
-    fn say(&mut self) {
-        // A store that is away is so for everybody.
-        let store = if self.log_error.is_empty() { self.store.trouble.as_str() } else { "" };
-        let untried = self.store.untried.as_ref().filter(|(_, since)| since.elapsed() >= TRIED);
-        self.failed.take_if(|(_, begun)| has_base_since(&self.now, *begun));
-        let problems = self.store.problems.join("; ");
-        let failed = self.failed.as_ref().filter(|(why, _)| !problems.contains(why)).map_or("", |(why, _)| why.as_str());
-        let drill = self.now.drill.as_ref().filter(|drill| !drill.error.is_empty());
+    fn update_problems(&mut self) {
+        // An unreachable repository fails both archiving and scans. Report it once.
+        let store = if self.log_error.is_empty() { self.state.problem.as_str() } else { "" };
+        let unverified = self.state.unverified.as_ref().filter(|(_, since)| since.elapsed() >= VERIFIED_WITHIN);
+        self.failure.take_if(|(_, started)| has_base_since(&self.report, *started));
+        let problems = self.state.problems.join("; ");
+        let failed =
+            self.failure.as_ref().filter(|(reason, _)| !problems.contains(reason)).map_or("", |(reason, _)| reason.as_str());
+        let drill = self.report.drill.as_ref().filter(|drill| !drill.error.is_empty());
         let drill = drill
             .map(|drill| format!("the last restore or drill failed on {}: {}", drill.member, drill.error))
             .unwrap_or_default();
-        let is_lost = self.store.was_restorable && self.store.own.is_empty();
+        let is_lost = self.state.was_restorable && self.state.windows.is_empty();
         let lost =
             if is_lost { Reason::NoBaseBackup.tag("the repository no longer has a usable base backup") } else { String::new() };
         let all = [
             self.log_error.as_str(),
             failed,
             &problems,
-            &self.store.host,
+            &self.state.host_problem,
             store,
             &drill,
             &lost,
-            untried.map_or("", |(words, _)| words.as_str()),
+            unverified.map_or("", |(text, _)| text.as_str()),
         ];
-        let said: Vec<&str> = all.into_iter().filter(|words| !words.is_empty()).collect();
-        self.now.trouble = said.join("; ");
+        let messages: Vec<&str> = all.into_iter().filter(|text| !text.is_empty()).collect();
+        self.report.trouble = messages.join("; ");
     }
 
-    /// A backup's process has ended, which has asked the store by itself.
-    pub(super) fn add(&mut self, requests: Requests) {
-        self.others = self.others.and(requests);
+    /// Adds the repository requests of a finished backup process.
+    pub(super) fn add_requests(&mut self, requests: Requests) {
+        self.child_requests = self.child_requests.plus(requests);
     }
 
     pub(super) async fn write(&mut self) {
-        self.now.requests = self.asked.requests().and(self.others);
-        self.now.at_ms = ms(Timestamp::now());
-        (self.now.member, self.now.history, self.now.interval_s) = (self.member.clone(), self.history.clone(), self.interval_s);
-        self.now.world_readable = self.world_readable;
-        self.now.kept = restore::keeps(&self.data);
-        self.now.log_room = disk_reserve::free(&self.log).ok();
-        write(&self.file, &self.now).await;
+        self.report.requests = self.repository.requests().plus(self.child_requests);
+        self.report.at_ms = ms(Timestamp::now());
+        (self.report.member, self.report.history, self.report.interval_s) =
+            (self.member.clone(), self.history.clone(), self.interval_s);
+        self.report.world_readable = self.world_readable;
+        self.report.kept = restore::has_retained_data(&self.data);
+        self.report.log_room = disk_reserve::free(&self.log_dir).ok();
+        write(&self.file, &self.report).await;
     }
 }
 
@@ -314,42 +309,42 @@ mod tests {
 
     use super::*;
 
-    fn status(dir: &Path) -> Status {
+    fn status(dir: &Path) -> StatusWriter {
         let store = StoreSettings { store: format!("file://{}", dir.display()), ..StoreSettings::default() };
-        Status::new(dir, (dir, dir.to_owned()), &Store::open(&store).expect("a store"))
+        StatusWriter::new(dir, (dir, dir.to_owned()), &Repository::open(&store).expect("a store"))
     }
 
     #[test]
-    fn a_primary_whose_log_was_never_stored_says_so_to_alerts_and_a_replica_does_not() {
+    fn archiving_error_raises_alerts_only_on_the_primary() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut status = status(dir.path());
-        status.trouble(Some("the agent does not answer".to_owned()));
-        assert!(!status.now.archives);
-        status.serves();
-        status.trouble(Some("there is no such bucket".to_owned()));
-        assert!(status.now.archives && status.now.restorable_ms.is_none() && status.now.trouble.contains("bucket"));
+        status.set_log_error(Some("the agent does not answer".to_owned()));
+        assert!(!status.report.archives);
+        status.set_primary();
+        status.set_log_error(Some("there is no such bucket".to_owned()));
+        assert!(status.report.archives && status.report.restorable_ms.is_none() && status.report.trouble.contains("bucket"));
     }
 
     #[test]
-    fn a_base_that_has_failed_is_told_until_any_member_has_made_a_later_one() {
+    fn backup_failure_is_reported_until_a_later_backup_exists() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (mut status, begun) = (status(dir.path()), Timestamp::now());
-        status.base_ended(begun, Some("no room".to_owned()));
-        let told = [ms(begun) - 1, ms(begun) + 1].map(|at_ms| {
-            status.now.bases.push(BaseStatus { at_ms, ..BaseStatus::default() });
-            status.trouble(None);
-            status.now.trouble.clone()
+        let (mut status, started) = (status(dir.path()), Timestamp::now());
+        status.backup_ended(started, Some("no room".to_owned()));
+        let reported = [ms(started) - 1, ms(started) + 1].map(|at_ms| {
+            status.report.bases.push(BaseStatus { at_ms, ..BaseStatus::default() });
+            status.set_log_error(None);
+            status.report.trouble.clone()
         });
-        assert_eq!(told, ["no room", ""]);
+        assert_eq!(reported, ["no room", ""]);
     }
 
     #[test]
-    fn a_base_that_has_failed_is_not_told_of_other_data() {
+    fn backup_failure_is_cleared_when_the_history_changes() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut status = status(dir.path());
-        status.base_ended(Timestamp::now(), Some("the primary is closed".to_owned()));
-        status.begins_anew();
-        status.trouble(None);
-        assert_eq!(status.now.trouble, "");
+        status.backup_ended(Timestamp::now(), Some("the primary is closed".to_owned()));
+        status.reset();
+        status.set_log_error(None);
+        assert_eq!(status.report.trouble, "");
     }
 }

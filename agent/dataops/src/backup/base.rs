@@ -12,16 +12,16 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use jiff::Timestamp;
-use regent_archive::{BaseId, Manifest, Place, Verified};
+use regent_archive::{BackupHistory, BaseId, Manifest, Verified};
 use regent_core::{MemberId, Reason};
 use regent_engine::Donor;
 use regent_node::config::{Config, Method};
 use regent_node::server::temporary::TemporaryServer;
-use regent_supervisor::protocol::{Ask, Job};
+use regent_supervisor::protocol::{Job, Rpc};
 use regent_sys::file::with_suffix;
 use regent_sys::fs;
 
-use super::copy_limits::Limited;
+use super::copy_limits::LimitedHost;
 use super::donor::CopyDonor;
 use super::heartbeat::Heartbeat;
 use super::start_time::manifest_at;
@@ -29,88 +29,86 @@ use crate::free_space::SpaceBudget;
 use crate::progress::ProgressReport;
 use crate::scratch;
 use crate::scratch::{clear, remove};
-use crate::server_cache::modest;
+use crate::server_cache::with_small_cache;
 
-/// Copying or reading everything.
-const LONG: Duration = Duration::from_secs(24 * 3600);
-const SHORT: Duration = Duration::from_secs(60);
+/// For copying or reading the whole database.
+const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Makes a base from the server of this member, or of the one that `donor` names, and stores it. What an earlier run left is removed
-/// first, and nothing is left in the end.
+/// Takes and uploads a base backup of `donor`. Removes leftovers of earlier runs first, and its own copy at the end.
 ///
-/// # Errors
-/// Which step failed, and why. The donor serves as before; in the store nothing is left.
-pub(crate) async fn make(config: &Config, me: MemberId, donor: &Donor, place: &Place) -> anyhow::Result<BaseId> {
+/// A failure leaves the donor unaffected and nothing in the repository.
+pub(crate) async fn create(config: &Config, me: MemberId, donor: &Donor, history: &BackupHistory) -> anyhow::Result<BaseId> {
     if !config.witness && config.backup.as_ref().is_some_and(|backup| backup.method == Method::Stream) {
-        return super::stream::store(config, me, donor, place).await;
+        return super::stream::create(config, me, donor, history).await;
     }
     let data =
         &config.database.as_ref().with_context(|| Reason::WrongMember.tag("a witness has no database to back up"))?.data_dir;
-    let (scratch, room) = scratch::place(config, scratch::BASE)?;
-    let config = &modest(config);
+    let (scratch, budget) = scratch::locate(config, scratch::BASE)?;
+    let config = &with_small_cache(config);
     let server = TemporaryServer::open(config, me, &scratch, "b").await.context("cannot start a server for the backup")?;
-    let heart = Heartbeat::of(config.exchange());
+    let heartbeat = Heartbeat::of(config.exchange());
     let copies = [scratch.clone(), with_suffix(&scratch, ".new")];
-    let name = OnceLock::new();
-    let store = Box::pin(async {
-        bring(&server, (config, me), donor, (&scratch, &room)).await?;
-        check_and_store(&server, config, (place, &name), &scratch, &heart).await
+    let id = OnceLock::new();
+    let upload = Box::pin(async {
+        fetch_copy(&server, (config, me), donor, (&scratch, &budget)).await?;
+        check_and_upload(&server, config, (history, &id), &scratch, &heartbeat).await
     });
-    let stored = room.guard(heart.during(&copies, store)).await;
-    let made = match &stored {
-        Ok(base) => heart.during(&copies, Box::pin(prove(&server, place, base, &room))).await,
+    let stored = budget.guard(heartbeat.during(&copies, upload)).await;
+    let verified = match &stored {
+        Ok(base) => heartbeat.during(&copies, Box::pin(verify(&server, history, base, &budget))).await,
         Err(_) => Ok(()),
     };
     let removed = remove(server, &scratch, data).await;
-    if let (Err(_), Some(base)) = (&stored, name.get()) {
-        // An upload that was given up for want of room has left its parts. What stays all the same is found by its age.
-        let _left = place.delete_base(base).await;
+    if let (Err(_), Some(base)) = (&stored, id.get()) {
+        // An upload aborted for lack of disk space leaves parts behind. If this fails, they expire by age.
+        let _deleted = history.delete_base(base).await;
     }
     let base = stored?;
-    made?;
+    verified?;
     removed?;
     Ok(base)
 }
 
-/// Copies the donor's data to where the server has its own. Nothing was started on them yet.
-pub(super) async fn bring(
+/// Copies the donor's data into the temporary server's data directory, without starting the server.
+pub(super) async fn fetch_copy(
     server: &TemporaryServer,
     (config, me): (&Config, MemberId),
     donor: &Donor,
-    (scratch, room): (&Path, &SpaceBudget),
+    (scratch, budget): (&Path, &SpaceBudget),
 ) -> anyhow::Result<()> {
     clear(server, scratch).await?;
     let bytes = donor.bytes.unwrap_or_default();
-    room.see(bytes + bytes / 10).context(
+    budget.require(bytes + bytes / 10).context(
         "not enough disk space for a copy (backup.scratch puts it on another volume, backup.member on another machine)",
     )?;
     let phase = ProgressReport::new("copying the database");
     copy(server, config, me, donor).await?;
-    server.host().ask(Ask::Run(Job::SwapIn), SHORT).await?;
+    server.host().ask(Rpc::Run(Job::SwapIn), SHORT_TIMEOUT).await?;
     phase.done(&format!("from {}:{}", donor.host, donor.port));
     Ok(())
 }
 
-/// Starts a copy, however it was made, reads all of it, and stores it after a clean stop. `name` is set when that begins.
-async fn check_and_store(
+/// Starts the copy, reads all tables, and uploads it after a clean shutdown. Sets `id` when the upload starts.
+async fn check_and_upload(
     server: &TemporaryServer,
     config: &Config,
-    (place, name): (&Place, &OnceLock<BaseId>),
+    (history, id): (&BackupHistory, &OnceLock<BaseId>),
     scratch: &Path,
-    heart: &Heartbeat,
+    heartbeat: &Heartbeat,
 ) -> anyhow::Result<BaseId> {
     let engine = server.engine();
-    let alone = engine.alone().with_context(|| format!("backups of {} are not supported yet", engine.kind()))?;
+    let ops = engine.alone().with_context(|| format!("backups of {} are not supported yet", engine.kind()))?;
     let phase = ProgressReport::new("checking the copy");
     server.start().await?;
-    alone.detach(SHORT).await?;
-    let tables = alone.read_all(LONG).await.context("the copy cannot be read")?;
-    let status = engine.status(SHORT).await?;
-    let invalid_databases = alone.invalid_databases(SHORT).await?;
+    ops.detach(SHORT_TIMEOUT).await?;
+    let tables = ops.read_all(LONG_TIMEOUT).await.context("the copy cannot be read")?;
+    let status = engine.status(SHORT_TIMEOUT).await?;
+    let invalid_databases = ops.invalid_databases(SHORT_TIMEOUT).await?;
     let (dated, stopped) = tokio::join!(manifest_at(config, status.position), server.stop());
     let dated = dated?;
     stopped?;
-    super::keyring::add(config, scratch, place.is_encrypted())?;
+    super::keyring::add(config, scratch, history.is_encrypted())?;
     phase.done(&format!("{tables} tables read"));
     let manifest = Manifest {
         server_version: status.version,
@@ -121,66 +119,66 @@ async fn check_and_store(
         ..dated
     };
     let phase = ProgressReport::new("uploading the backup");
-    let told = &|progress| {
-        heart.beat();
-        phase.tell(progress);
+    let on_progress = &|progress| {
+        heartbeat.beat();
+        phase.update(progress);
     };
     let base = if config.backup.as_ref().is_some_and(|backup| backup.full_every_days.is_some()) {
-        let (sink, upload) = place.begin_upload(&config.upload_options()).await?;
-        let base = name.get_or_init(|| upload.id().clone());
-        let total = crate::free_space::size_of(scratch, config.engine).unwrap_or_default();
-        upload.transfer_tree(sink, scratch, total, told).await?.commit(manifest).await?;
+        let (sink, upload) = history.begin_upload(&config.upload_options()).await?;
+        let base = id.get_or_init(|| upload.id().clone());
+        let total = crate::free_space::copy_size(scratch, config.engine).unwrap_or_default();
+        upload.transfer_tree(sink, scratch, total, on_progress).await?.commit(manifest).await?;
         base
     } else {
         // Format 1, which earlier releases can restore.
-        let base = name.get_or_init(BaseId::unused);
-        place.store_base_as(base, manifest, scratch, told).await?;
+        let base = id.get_or_init(BaseId::generate);
+        history.store_base_as(base, manifest, scratch, on_progress).await?;
         base
     };
     phase.done(&base.to_string());
     Ok(base.clone())
 }
 
-/// Tries out what was stored. It is good as it is: that this was not possible is said, and the next one is tried again.
-async fn prove(server: &TemporaryServer, place: &Place, base: &BaseId, room: &SpaceBudget) -> anyhow::Result<()> {
+/// Tests a write on the copy. A failure is only logged: the uploaded backup stays usable, but unverified.
+async fn verify(server: &TemporaryServer, history: &BackupHistory, base: &BaseId, budget: &SpaceBudget) -> anyhow::Result<()> {
     let phase = ProgressReport::new("testing a write");
-    if let Err(error) = room.guard(Box::pin(try_out(server))).await {
+    if let Err(error) = budget.guard(Box::pin(test_write(server))).await {
         tracing::error!(%base, error = format!("{error:#}"), "The backup is stored, but could not be verified");
         return Ok(());
     }
     phase.done("passed");
     let checked = ["promoted", "written to", "read"].map(str::to_owned).to_vec();
-    Ok(place.verified(base, &Verified { at: Timestamp::now(), checked }).await?)
+    Ok(history.record_verification(base, &Verified { at: Timestamp::now(), checked }).await?)
 }
 
 async fn copy(server: &TemporaryServer, config: &Config, me: MemberId, donor: &Donor) -> anyhow::Result<()> {
-    let alone = server.engine().alone().context("this engine does not support copies")?;
+    let ops = server.engine().alone().context("this engine does not support copies")?;
     if config.witness {
-        super::remote::trust(server, config, me, donor).await?;
+        super::remote::trust_donor(server, config, me, donor).await?;
     }
     if server.engine().donation(Path::new("/")).is_none() {
-        return Ok(alone.copy(&Limited(server.host(), config), donor).await?);
+        return Ok(ops.copy(&LimitedHost(server.host(), config), donor).await?);
     }
     let tool = CopyDonor::prepare(config, me).await?;
     let pipe = server.run_dir().join("copy.fifo");
     let forward = tool.forward(&pipe, config.backup.as_ref().and_then(|backup| backup.max_rate_mb))?;
     let donor = Donor { stream: Some(pipe.clone()), ..donor.clone() };
-    // Who gives knows best why it ended, and the other waits for more.
-    let copied = tokio::try_join!(tool.give(config), forward, alone.copy(server.host(), &donor));
+    // The donor goes first: its error is the most specific, and the receiver would only wait for more data.
+    let copied = tokio::try_join!(tool.send(config), forward, ops.copy(server.host(), &donor));
     let ddl = tool.ddl_log();
     tool.close().await?;
     copied?;
     Ok(ddl?.check_nothing_recreated()?)
 }
 
-/// One that everybody may use who sees it.
-pub(crate) fn make_pipe(path: &Path) -> anyhow::Result<()> {
+/// Creates a FIFO that any user with access to its directory can open.
+pub(crate) fn create_pipe(path: &Path) -> anyhow::Result<()> {
     fs::create_fifo(path).context("cannot create a pipe")
 }
 
-async fn try_out(server: &TemporaryServer) -> anyhow::Result<()> {
+async fn test_write(server: &TemporaryServer) -> anyhow::Result<()> {
     server.start().await?;
-    server.engine().alone().context("this engine does not support backup verification")?.try_out(LONG).await?;
+    server.engine().alone().context("this engine does not support backup verification")?.try_out(LONG_TIMEOUT).await?;
     server.stop().await?;
     Ok(())
 }

@@ -7,26 +7,26 @@ use std::time::Duration;
 use async_trait::async_trait;
 use regent_engine::{EngineError, Host};
 use regent_node::config::{Backup, Config};
-use regent_supervisor::protocol::{Ask, Done, Job, Tool};
+use regent_supervisor::protocol::{Job, Rpc, RpcReply, Tool};
 use regent_sys::fs::{self, OpenOptions};
 use tokio::io::{AsyncReadExt as _, BufReader};
 use tokio::net::unix::pipe;
 use tokio::time::{MissedTickBehavior, interval};
 
 /// A supervisor whose copy tools get the limits as arguments.
-pub(super) struct Limited<'a>(pub(super) &'a dyn Host, pub(super) &'a Config);
+pub(super) struct LimitedHost<'a>(pub(super) &'a dyn Host, pub(super) &'a Config);
 
 #[async_trait]
-impl Host for Limited<'_> {
-    async fn ask(&self, mut what: Ask, deadline: Duration) -> Result<Done, EngineError> {
-        if let (Ask::Run(Job::Tool { tool, args, .. }), Some(backup)) = (&mut what, &self.1.backup) {
+impl Host for LimitedHost<'_> {
+    async fn ask(&self, mut request: Rpc, deadline: Duration) -> Result<RpcReply, EngineError> {
+        if let (Rpc::Run(Job::Tool { tool, args, .. }), Some(backup)) = (&mut request, &self.1.backup) {
             args.extend(arguments(*tool, backup).into_iter().flatten());
         }
-        self.0.ask(what, deadline).await
+        self.0.ask(request, deadline).await
     }
 
-    fn progress(&self, share: f64, what: &str) {
-        self.0.progress(share, what);
+    fn progress(&self, share: f64, step: &str) {
+        self.0.progress(share, step);
     }
 }
 
@@ -50,10 +50,10 @@ pub(super) async fn relay(from: &Path, to: &Path, rate_mb: u32) -> io::Result<()
         BufReader::with_capacity(64 << 10, pipe::Receiver::from_file(fs::open_fifo(from, OpenOptions::new().read(true))?)?);
     // Its reader may not have started yet.
     let mut to = pipe::Sender::from_file(fs::open_fifo(to, OpenOptions::new().read(true).write(true))?)?;
-    let mut pace = interval(Duration::from_secs(1) / 16);
-    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticker = interval(Duration::from_secs(1) / 16);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while tokio::io::copy_buf(&mut (&mut from).take(u64::from(rate_mb) << 16), &mut to).await? > 0 {
-        pace.tick().await;
+        ticker.tick().await;
     }
     Ok(())
 }

@@ -11,15 +11,15 @@ use regent_engine::{EngineError, Fault, Host as _};
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
 use regent_node::setup::engine_of;
-use regent_supervisor::protocol::{Ask, Done, Job};
+use regent_supervisor::protocol::{Job, Rpc, RpcReply};
 use regent_sys::file::with_suffix;
 use regent_sys::fs;
 
-use super::base::make_pipe;
-use super::copy_limits::{Limited, relay};
+use super::base::create_pipe;
+use super::copy_limits::{LimitedHost, relay};
 
-/// The heartbeat ends a backup that stalls.
-const COPY: Duration = Duration::from_secs(30 * 24 * 3600);
+/// Very long, because the heartbeat monitor ends a stalled backup.
+const COPY_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 const SOCKET: &str = "mariadb.sock";
 
 /// Dropping it kills the tool.
@@ -41,7 +41,7 @@ impl CopyDonor {
             .context("cannot expose the server's socket")?;
         supervisor.run_dir().clone_into(&mut settings.run_dir);
         let pipe = supervisor.run_dir().join("copy.fifo");
-        make_pipe(&pipe)?;
+        create_pipe(&pipe)?;
         let job = engine_of(config.engine, settings)?.donation(&pipe).context("this engine cannot be the source of a copy")?;
         Ok(Self { supervisor, job, data, pipe })
     }
@@ -53,7 +53,7 @@ impl CopyDonor {
         rate_mb: Option<u32>,
     ) -> anyhow::Result<impl Future<Output = Result<(), EngineError>>> {
         match rate_mb {
-            Some(_) => make_pipe(to)?,
+            Some(_) => create_pipe(to)?,
             None => fs::hard_link(&self.pipe, to).context("cannot create a pipe")?,
         }
         Ok(async move {
@@ -63,14 +63,14 @@ impl CopyDonor {
     }
 
     /// Runs the tool to its end.
-    pub(super) async fn give(&self, config: &Config) -> Result<(), EngineError> {
-        let detail = match Limited(self.supervisor.host(), config).ask(Ask::Run(self.job.clone()), COPY).await? {
-            Done::JobDone { code: 0, .. } => return Ok(()),
+    pub(super) async fn send(&self, config: &Config) -> Result<(), EngineError> {
+        let detail = match LimitedHost(self.supervisor.host(), config).ask(Rpc::Run(self.job.clone()), COPY_TIMEOUT).await? {
+            RpcReply::JobDone { code: 0, .. } => return Ok(()),
             // A dump of the page has displaced all other output, including the name of the file.
-            Done::JobDone { tail, .. } if tail.contains("xtrabackup_copy_datafile() failed") && tail.lines().count() < 8 => {
+            RpcReply::JobDone { tail, .. } if tail.contains("xtrabackup_copy_datafile() failed") && tail.lines().count() < 8 => {
                 "mariadb-backup found a corrupt InnoDB page: locate it with CHECK TABLE, or reclone this member".to_owned()
             }
-            Done::JobDone { code, tail } => format!("mariadb-backup exited with {code}: {}", last_lines(&tail, 8)),
+            RpcReply::JobDone { code, tail } => format!("mariadb-backup exited with {code}: {}", last_lines(&tail, 8)),
             other => format!("{other:?}"),
         };
         Err(EngineError::new("send a copy", Fault::Tool, detail))

@@ -9,47 +9,43 @@ use regent_supervisor::used_bytes;
 use regent_sys::fs;
 use tokio::time::{Instant, sleep};
 
-/// Where words are left ([`regent_node::state::exchange`]).
+/// In the exchange directory ([`regent_node::state::exchange`]).
 const FILE: &str = "backup.alive";
-/// At most so often.
-const EACH: Duration = Duration::from_secs(10);
-/// Between two looks at the size of the copy.
-const LOOK: Duration = Duration::from_secs(60);
+const MIN_INTERVAL: Duration = Duration::from_secs(10);
+const SIZE_POLL: Duration = Duration::from_secs(60);
 
-/// In the process that makes the backup.
+/// The backup process's side.
 pub(crate) struct Heartbeat {
     file: PathBuf,
     last: Mutex<Option<Instant>>,
 }
 
-/// What the one that has started it sees.
+/// The parent process's side.
 pub(crate) struct HeartbeatMonitor {
     file: PathBuf,
-    seen: Option<SystemTime>,
+    mtime: Option<SystemTime>,
     since: Instant,
 }
-
-// === impl Heartbeat ===
 
 impl Heartbeat {
     pub(crate) fn of(directory: &Path) -> Self {
         Self { file: directory.join(FILE), last: Mutex::default() }
     }
 
-    /// It has come further.
+    /// Signals progress.
     pub(crate) fn beat(&self) {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.is_some_and(|at| at.elapsed() < EACH) {
+        if last.is_some_and(|at| at.elapsed() < MIN_INTERVAL) {
             return;
         }
         *last = Some(Instant::now());
-        // Without it the backup has less time.
+        // Not fatal: the backup only reaches the stall timeout sooner.
         if let Err(error) = regent_sys::file::write_shared(&self.file, std::process::id().to_string()) {
             tracing::debug!(%error, "Cannot write the backup heartbeat");
         }
     }
 
-    /// Does the work; while the files of the copy grow, it comes further.
+    /// Runs `work`, and signals progress whenever the size of `copies` changes.
     pub(crate) async fn during<T>(&self, copies: &[PathBuf], work: impl Future<Output = T>) -> T {
         tokio::select! {
             done = work => done,
@@ -60,7 +56,7 @@ impl Heartbeat {
     async fn watch(&self, copies: &[PathBuf]) -> Infallible {
         let mut before = 0;
         loop {
-            sleep(LOOK).await;
+            sleep(SIZE_POLL).await;
             let copies = copies.to_owned();
             let size = move || copies.iter().filter_map(|copy| used_bytes(copy).ok()).sum::<u64>();
             let size = tokio::task::spawn_blocking(size).await.unwrap_or(before);
@@ -72,25 +68,23 @@ impl Heartbeat {
     }
 }
 
-// === impl HeartbeatMonitor ===
-
 impl HeartbeatMonitor {
     pub(crate) fn of(directory: &Path) -> Self {
         let file = directory.join(FILE);
-        Self { seen: touched(&file), file, since: Instant::now() }
+        Self { mtime: modified_at(&file), file, since: Instant::now() }
     }
 
-    /// How long it has not come further. By this machine's own count: its clock may be set meanwhile.
-    pub(crate) fn silence(&mut self) -> Duration {
-        let now = touched(&self.file);
-        if now != self.seen {
-            (self.seen, self.since) = (now, Instant::now());
+    /// Time since the last progress. Uses the monotonic clock, because the wall clock may be adjusted.
+    pub(crate) fn stalled_for(&mut self) -> Duration {
+        let now = modified_at(&self.file);
+        if now != self.mtime {
+            (self.mtime, self.since) = (now, Instant::now());
         }
         self.since.elapsed()
     }
 }
 
-fn touched(file: &Path) -> Option<SystemTime> {
+fn modified_at(file: &Path) -> Option<SystemTime> {
     fs::metadata(file).and_then(|meta| meta.modified()).ok()
 }
 
@@ -99,13 +93,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backup_that_goes_on_is_not_silent() {
+    fn heartbeat_resets_the_stall_time() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (heart, mut pulse) = (Heartbeat::of(dir.path()), HeartbeatMonitor::of(dir.path()));
+        let (heartbeat, mut monitor) = (Heartbeat::of(dir.path()), HeartbeatMonitor::of(dir.path()));
         let second = Duration::from_secs(1);
-        pulse.since -= second;
-        assert!(pulse.silence() >= second);
-        heart.beat();
-        assert!(pulse.silence() < second);
+        monitor.since -= second;
+        assert!(monitor.stalled_for() >= second);
+        heartbeat.beat();
+        assert!(monitor.stalled_for() < second);
     }
 }

@@ -1,7 +1,7 @@
 //! What ties a backup to one copy of a cluster: its backup history, and the promotions in its Raft state.
 
 use regent_archive::fork::Promotion;
-use regent_archive::{Agent, Reign};
+use regent_archive::{Agent, EpochId};
 use regent_core::state::Outcome;
 use regent_core::view::ClusterView;
 use regent_node::config::Config;
@@ -16,6 +16,6 @@ pub(crate) async fn current_history(config: &Config) -> Option<String> {
 
 /// The cluster's promotions, oldest first.
 pub(crate) fn promotions(view: &ClusterView) -> impl DoubleEndedIterator<Item = Promotion> {
-    let began = view.history.iter().filter(|entry| entry.outcome != Outcome::GivenUp);
-    began.map(|entry| Promotion::new(Reign { generation: view.generation, epoch: entry.epoch }, entry.at_ms))
+    let completed = view.history.iter().filter(|entry| entry.outcome != Outcome::GivenUp);
+    completed.map(|entry| Promotion::new(EpochId { generation: view.generation, epoch: entry.epoch }, entry.at_ms))
 }

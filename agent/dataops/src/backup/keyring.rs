@@ -11,10 +11,9 @@ use regent_node::server::temporary::keyring;
 use regent_sys::file::write_private;
 use regent_sys::fs;
 
-/// Its name in the backup.
-const STORED: &str = ".regent-keyring";
+const STORED_NAME: &str = ".regent-keyring";
 
-fn configured(config: &Config) -> Option<PathBuf> {
+fn keyring_path(config: &Config) -> Option<PathBuf> {
     let database = config.database.as_ref().filter(|_| config.engine == EngineKind::Mysql)?;
     let settings: Vec<(String, String)> = database.server_settings.clone().into_iter().collect();
     keyring::files(&settings, config.supervisor.as_ref()?, &database.data_dir).into_iter().next()
@@ -28,23 +27,23 @@ fn as_server<T: Send>(data: &Path, work: impl FnOnce() -> std::io::Result<T> + S
 
 /// Adds the keyring to the `copy`. In an unencrypted repository it would expose the tables, so it is left out there.
 pub(super) fn add(config: &Config, copy: &Path, is_encrypted: bool) -> anyhow::Result<()> {
-    let Some(keyring) = configured(config).filter(|keyring| keyring.exists()) else { return Ok(()) };
+    let Some(keyring) = keyring_path(config).filter(|keyring| keyring.exists()) else { return Ok(()) };
     if !is_encrypted {
         eprintln!("Warning: encrypted tables need {} as it is now. Set backup.key_file to back it up.", keyring.display());
         return Ok(());
     }
-    let added = as_server(copy, || write_private(&copy.join(STORED), fs::read(&keyring)?));
+    let added = as_server(copy, || write_private(&copy.join(STORED_NAME), fs::read(&keyring)?));
     added.with_context(|| format!("cannot add the keyring {} to the backup", keyring.display()))
 }
 
 /// Moves the keyring out of restored `data`. An existing keyring is never replaced, because a live server may need it.
 pub(crate) fn install(config: &Config, data: &Path) -> anyhow::Result<()> {
-    let keys = match fs::read(data.join(STORED)) {
+    let keys = match fs::read(data.join(STORED_NAME)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         keys => keys?,
     };
-    fs::remove_file(data.join(STORED))?;
-    match configured(config) {
+    fs::remove_file(data.join(STORED_NAME))?;
+    match keyring_path(config) {
         None => eprintln!("Note: the backup has a keyring, but this server has no file keyring configured."),
         Some(keyring) if keyring.exists() => {
             eprintln!("Note: {} exists, so the backup's own keyring is not used.", keyring.display());

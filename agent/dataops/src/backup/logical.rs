@@ -1,12 +1,12 @@
 //! Takes a logical dump from a temporary copy of the server.
 //!
-//! All databases are then of one instant, and no long snapshot holds up replication or schema changes on the member. The dump
-//! depends on no base backup.
+//! All databases are then consistent with each other, and no long snapshot blocks replication or schema changes on the member.
+//! The dump depends on no base backup.
 
 use std::time::Duration;
 
 use anyhow::Context as _;
-use regent_archive::{Manifest, Place};
+use regent_archive::{BackupHistory, Manifest};
 use regent_core::{EngineKind, MemberId};
 use regent_engine::Donor;
 use regent_engine::partial_restore::{FIFO, Script};
@@ -14,43 +14,43 @@ use regent_engine::temporary::Handover;
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
 
-use super::base::{bring, make_pipe};
+use super::base::{create_pipe, fetch_copy};
 use super::start_time::manifest_at;
 use crate::command::cancellable;
 use crate::progress::ProgressReport;
 use crate::scratch;
-use crate::server_cache::modest;
+use crate::server_cache::with_small_cache;
 
-const SHORT: Duration = Duration::from_secs(600);
+const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 /// Between the dump and its upload.
 const BUFFER: usize = 4 << 20;
 
-pub(super) async fn make(config: &Config, me: MemberId, donor: &Donor, place: &Place) -> anyhow::Result<()> {
+pub(super) async fn create(config: &Config, me: MemberId, donor: &Donor, history: &BackupHistory) -> anyhow::Result<()> {
     let data = &config.database.as_ref().context("a witness has no database to dump")?.data_dir;
-    let ((copy, room), config) = (scratch::place(config, scratch::BASE)?, &modest(config));
+    let ((copy, budget), config) = (scratch::locate(config, scratch::BASE)?, &with_small_cache(config));
     let server = TemporaryServer::open(config, me, &copy, "b").await.context("cannot start a server for the dump")?;
     let dump = Box::pin(async {
-        bring(&server, (config, me), donor, (&copy, &room)).await?;
-        store(&server, open(&server, config).await?, place).await
+        fetch_copy(&server, (config, me), donor, (&copy, &budget)).await?;
+        upload(&server, open(&server, config).await?, history).await
     });
-    let (dumped, removed) = (cancellable(room.guard(dump)).await, scratch::remove(server, &copy, data).await);
+    let (dumped, removed) = (cancellable(budget.guard(dump)).await, scratch::remove(server, &copy, data).await);
     dumped.and(removed)
 }
 
 async fn open(server: &TemporaryServer, config: &Config) -> anyhow::Result<Manifest> {
-    let alone = server.engine().alone().context("this engine has no logical dump")?;
+    let ops = server.engine().alone().context("this engine has no logical dump")?;
     server.start().await?;
-    alone.detach(SHORT).await?;
-    let status = server.engine().status(SHORT).await?;
+    ops.detach(STEP_TIMEOUT).await?;
+    let status = server.engine().status(STEP_TIMEOUT).await?;
     if config.engine != EngineKind::Postgres {
         // A replica does not show which scheduled events are disabled on the primary.
-        alone.hand_over(&Handover::default(), SHORT).await?;
+        ops.hand_over(&Handover::default(), STEP_TIMEOUT).await?;
     }
-    make_pipe(&server.run_dir().join(FIFO))?;
+    create_pipe(&server.run_dir().join(FIFO))?;
     Ok(Manifest { server_version: status.version, ..manifest_at(config, status.position).await? })
 }
 
-async fn store(server: &TemporaryServer, manifest: Manifest, place: &Place) -> anyhow::Result<()> {
+async fn upload(server: &TemporaryServer, manifest: Manifest, history: &BackupHistory) -> anyhow::Result<()> {
     let ((mut script, sql), phase) = (tokio::io::duplex(BUFFER), ProgressReport::new("dumping"));
     let written = async move {
         let report = server.engine().partial_restore().dump(server.host(), Script(&mut script)).await?;
@@ -59,7 +59,7 @@ async fn store(server: &TemporaryServer, manifest: Manifest, place: &Place) -> a
         println!("Tables: {}. Rows: {}.", report.tables, report.rows);
         anyhow::Ok(())
     };
-    let id = place.dumps().store(manifest, sql, written, &|progress| phase.tell(progress)).await?;
+    let id = history.dumps().store(manifest, sql, written, &|progress| phase.update(progress)).await?;
     phase.done(&id.to_string());
     Ok(())
 }

@@ -9,14 +9,15 @@ use regent_node::config::Config;
 
 type Settings = BTreeMap<String, String>;
 
-/// No server opens the data correctly with another value. Each is listed with its default.
+/// Parameters that must match for a server to open the data correctly, with their defaults.
 const REQUIRED: [(&str, &str); 4] = [
     ("aria_block_size", "8192"),
     ("innodb_data_file_path", "ibdata1:12m:autoextend"),
     ("innodb_page_size", "16384"),
     ("lower_case_table_names", "0"),
 ];
-/// With another value some tables may not open, or applications may store other values. A manifest is not encrypted, so none is a secret.
+/// If these differ, some tables may not open or applications may store other values. None is secret, as manifests are not
+/// encrypted.
 const ADVISED: [&str; 13] = [
     "character_set_server",
     "collation_server",
@@ -36,17 +37,19 @@ const ADVISED: [&str; 13] = [
 /// What a base backup records of a member's `server_settings`.
 pub(crate) fn recorded(config: &Config) -> Settings {
     let given = config.database.iter().flat_map(|database| &database.server_settings);
-    let plain = given.map(|(name, value)| (variable_name(name), value.trim().to_owned()));
-    plain.filter(|(name, _)| ADVISED.contains(&name.as_str()) || REQUIRED.iter().any(|(required, _)| required == name)).collect()
+    let normalized = given.map(|(name, value)| (variable_name(name), value.trim().to_owned()));
+    normalized
+        .filter(|(name, _)| ADVISED.contains(&name.as_str()) || REQUIRED.iter().any(|(required, _)| required == name))
+        .collect()
 }
 
 /// Compares a backup's settings with those of the member that restores it. Returns warnings.
 ///
 /// # Errors
 /// A required setting differs. All of them are named.
-pub(crate) fn compare(backup: &Settings, here: &Settings) -> anyhow::Result<Vec<String>> {
+pub(crate) fn compare(backup: &Settings, local: &Settings) -> anyhow::Result<Vec<String>> {
     let differing = REQUIRED.iter().filter_map(|(name, default)| {
-        let [needed, given] = [backup, here].map(|settings| settings.get(*name).map_or(*default, String::as_str));
+        let [needed, given] = [backup, local].map(|settings| settings.get(*name).map_or(*default, String::as_str));
         (canonical(needed) != canonical(given)).then(|| format!("{name}: {needed:?}"))
     });
     let differing = differing.collect::<Vec<_>>().join(", ");
@@ -55,7 +58,7 @@ pub(crate) fn compare(backup: &Settings, here: &Settings) -> anyhow::Result<Vec<
         Reason::BackupIncompatible
             .tag(format!("the backup needs these in `database.server_settings` of all members: {differing}"))
     );
-    let advised = backup.iter().filter(|(name, value)| ADVISED.contains(&name.as_str()) && here.get(*name) != Some(value));
+    let advised = backup.iter().filter(|(name, value)| ADVISED.contains(&name.as_str()) && local.get(*name) != Some(value));
     Ok(advised
         .map(|(name, value)| format!("the backup was made with {name}: {value:?}, which `database.server_settings` lacks"))
         .collect())
@@ -75,16 +78,17 @@ fn canonical(value: &str) -> String {
 mod tests {
     use super::*;
 
-    fn of(all: &[(&str, &str)]) -> Settings {
+    fn settings(all: &[(&str, &str)]) -> Settings {
         all.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
     }
 
     #[test]
     fn a_required_setting_must_be_equal_in_both_directions_and_in_any_spelling() {
-        let lower = of(&[("lower_case_table_names", "1")]);
-        assert!(compare(&lower, &of(&[])).is_err_and(|error| error.to_string().contains("lower_case_table_names: \"1\"")));
-        assert!(compare(&of(&[]), &lower).is_err_and(|error| error.to_string().contains("lower_case_table_names: \"0\"")));
-        let warnings = compare(&of(&[("sql_mode", "ANSI")]), &of(&[("innodb_page_size", "16K")])).expect("the default size");
+        let lower = settings(&[("lower_case_table_names", "1")]);
+        assert!(compare(&lower, &settings(&[])).is_err_and(|error| error.to_string().contains("lower_case_table_names: \"1\"")));
+        assert!(compare(&settings(&[]), &lower).is_err_and(|error| error.to_string().contains("lower_case_table_names: \"0\"")));
+        let warnings =
+            compare(&settings(&[("sql_mode", "ANSI")]), &settings(&[("innodb_page_size", "16K")])).expect("the default size");
         assert!(matches!(&warnings[..], [only] if only.contains("sql_mode")), "{warnings:?}");
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use regent_archive::Agent;
-use regent_core::backup::maker;
+use regent_core::backup::backup_member;
 use regent_core::view::ClusterView;
 use regent_core::{EngineKind, MemberId, Reason, ServerTls};
 use regent_engine::{Authority, Donor};
@@ -13,11 +13,11 @@ use regent_node::external::split_address;
 use regent_node::server::temporary::TemporaryServer;
 
 /// Outlasts the longest copy.
-const RELAY_CERTIFICATE: Duration = Duration::from_secs(31 * 24 * 3600);
+const RELAY_CERT_VALIDITY: Duration = Duration::from_secs(31 * 24 * 3600);
 
 /// A healthy replica, or else the primary. Also returns the ID under which the witness `me` connects.
 pub(super) fn donor(view: &ClusterView, engine: EngineKind, me: MemberId) -> anyhow::Result<(Donor, MemberId)> {
-    let chosen = maker(view).filter(|id| !id.is_outside());
+    let chosen = backup_member(view).filter(|id| !id.is_source());
     let member = view.members.iter().find(|member| Some(member.id) == chosen);
     let member = member.with_context(|| Reason::NotReady.tag("no member can serve a copy: see `regentctl list`"))?;
     let (host, port) = split_address(&member.database_address)?;
@@ -27,7 +27,7 @@ pub(super) fn donor(view: &ClusterView, engine: EngineKind, me: MemberId) -> any
 }
 
 /// Makes the copy verify the donor's certificate, which the local agent has learned over mutual TLS.
-pub(super) async fn trust(server: &TemporaryServer, config: &Config, me: MemberId, donor: &Donor) -> anyhow::Result<()> {
+pub(super) async fn trust_donor(server: &TemporaryServer, config: &Config, me: MemberId, donor: &Donor) -> anyhow::Result<()> {
     let servers = Agent::new(config.listen.host, config.listen.api)?.site().await?.servers;
     let is_donor = |address: &str| split_address(address).is_ok_and(|(host, port)| host == donor.host && port == donor.port);
     let (_, tls) = servers.into_iter().find(|(address, _)| is_donor(address)).with_context(|| {
@@ -36,13 +36,14 @@ pub(super) async fn trust(server: &TemporaryServer, config: &Config, me: MemberI
             donor.host
         ))
     })?;
-    let wire = server.engine().wire();
-    wire.learn(donor.member, Some(tls));
+    let repl_tls = server.engine().wire();
+    repl_tls.set_peer(donor.member, Some(tls));
     if config.engine == EngineKind::Mysql {
         // The clone plugin cannot pin a certificate. It then connects through a local relay, which needs one of its own.
-        let authority = Authority::fleeting()?;
-        wire.certify(authority.issue(&["127.0.0.1".to_owned()], RELAY_CERTIFICATE)?);
-        wire.learn(me, Some(ServerTls { known: true, anchors: authority.certificate().to_owned(), ..ServerTls::default() }));
+        let authority = Authority::ephemeral()?;
+        repl_tls.set_certificate(authority.issue(&["127.0.0.1".to_owned()], RELAY_CERT_VALIDITY)?);
+        repl_tls
+            .set_peer(me, Some(ServerTls { known: true, anchors: authority.certificate().to_owned(), ..ServerTls::default() }));
     }
     Ok(())
 }

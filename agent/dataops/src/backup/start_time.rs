@@ -4,37 +4,35 @@ use std::time::Duration;
 
 use anyhow::bail;
 use jiff::Timestamp;
-use regent_archive::{Agent, Manifest, has};
+use regent_archive::{Agent, Manifest, has_reached};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{MemberId, Position};
-use regent_node::clock::instant;
+use regent_node::clock::from_unix_ms;
 use regent_node::config::Config;
 use regent_node::state::backup_status;
 use tokio::time::{Instant, sleep};
 
-/// Between two questions.
-const AGAIN: Duration = Duration::from_millis(500);
-/// A primary that serves holds within this what a replica had received from it, and its agent says so.
-const HOLDS: Duration = Duration::from_secs(120);
-/// So long one is waited for where there is no primary. Nothing more is written then, and this machine's clock is as good as any.
-const COMES: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Within this time, a serving primary's agent reports a position that covers what a replica has received.
+const POSITION_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long to wait if there is no primary. Nothing is written meanwhile, so the local clock is then good enough.
+const NO_PRIMARY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a primary says of a position.
+/// Whether the primary has reached a position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PositionCheck {
-    /// It held all of it at this instant of its own clock, or within the answer to that question.
-    Held(MemberId, Timestamp),
-    /// Not yet; or never, where a failover has left some of it out.
-    Lacks,
-    /// It may write on, by a clock that nobody here can read: its agent does not answer, or that one's server.
-    Silent,
-    /// There is no primary.
-    Nobody,
+    /// It had by this time on its own clock, or at the latest when the query sent at that time returned.
+    Reached(MemberId, Timestamp),
+    /// Not yet, or never if a failover discarded some of the transactions.
+    Behind,
+    /// Its agent or server does not respond. It may still accept writes, and its clock cannot be read.
+    Unreachable,
+    NoPrimary,
 }
 
 /// The part of a manifest that says when and by whom a copy at `position` was taken.
 pub(super) async fn manifest_at(config: &Config, position: Position) -> anyhow::Result<Manifest> {
-    let at = held_at(config, &position).await?;
+    let at = reached_at(config, &position).await?;
     let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await.ok();
     Ok(Manifest {
         member: config.member.name.clone(),
@@ -44,66 +42,69 @@ pub(super) async fn manifest_at(config: &Config, position: Position) -> anyhow::
     })
 }
 
-/// An instant at which the primary surely held all of `position`.
+/// A time at which the primary certainly had reached `position`.
 ///
 /// # Errors
-/// It does not, after a long time: nobody could go on from such a copy. Or its agent does not tell.
-async fn held_at(config: &Config, position: &Position) -> anyhow::Result<Timestamp> {
+/// The primary stays unreachable, or stays behind, in which case no archived log would continue the copy.
+async fn reached_at(config: &Config, position: &Position) -> anyhow::Result<Timestamp> {
     let agent = Agent::new(config.listen.host, config.listen.api)?;
-    // Where a new primary's clock is behind, the store counts on from the old one's.
-    let known = backup_status::read(config.exchange()).and_then(|told| instant(told.stored_ms?)).unwrap_or(Timestamp::UNIX_EPOCH);
-    let (began, mut heard, mut first) = (Instant::now(), Instant::now(), None);
+    // If a new primary's clock is behind, the archive's timestamps continue from the old primary's.
+    let archive_end =
+        backup_status::read(config.exchange()).and_then(|check| from_unix_ms(check.stored_ms?)).unwrap_or(Timestamp::UNIX_EPOCH);
+    let (started, mut had_primary, mut first) = (Instant::now(), Instant::now(), None);
     loop {
-        let told = ask(&agent, position).await;
-        if told != PositionCheck::Nobody {
-            heard = Instant::now();
+        let check = poll_primary(&agent, position).await;
+        if check != PositionCheck::NoPrimary {
+            had_primary = Instant::now();
         }
-        match (told, first) {
-            // Asked after it had said so.
-            (PositionCheck::Held(member, at), Some((before, since))) if member == before && at > since => {
-                return Ok(at.max(known));
+        match (check, first) {
+            // This query started after the primary first reported the position.
+            (PositionCheck::Reached(member, at), Some((before, since))) if member == before && at > since => {
+                return Ok(at.max(archive_end));
             }
-            (PositionCheck::Held(member, at), Some((before, _))) if member != before => first = Some((member, at)),
-            (PositionCheck::Held(member, at), None) => first = Some((member, at)),
-            (PositionCheck::Held(..), Some(_)) if began.elapsed() > HOLDS => {
+            (PositionCheck::Reached(member, at), Some((before, _))) if member != before => first = Some((member, at)),
+            (PositionCheck::Reached(member, at), None) => first = Some((member, at)),
+            (PositionCheck::Reached(..), Some(_)) if started.elapsed() > POSITION_TIMEOUT => {
                 bail!("the primary's agent reports no fresh server status")
             }
-            (PositionCheck::Lacks, _) if began.elapsed() > HOLDS => bail!(
+            (PositionCheck::Behind, _) if started.elapsed() > POSITION_TIMEOUT => bail!(
                 "the primary lacks transactions of the copy ({position}): a failover discarded them, so the archive does not \
                  continue from it"
             ),
-            (PositionCheck::Silent, _) if began.elapsed() > HOLDS => bail!(
+            (PositionCheck::Unreachable, _) if started.elapsed() > POSITION_TIMEOUT => bail!(
                 "the primary's agent does not report its position, and only its clock can date the backup: its API \
                  (`listen.api`) must be reachable from here"
             ),
-            (PositionCheck::Nobody, _) if heard.elapsed() > COMES => return Ok(Timestamp::now().max(known)),
+            (PositionCheck::NoPrimary, _) if had_primary.elapsed() > NO_PRIMARY_TIMEOUT => {
+                return Ok(Timestamp::now().max(archive_end));
+            }
             _ => {}
         }
-        sleep(AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Only a member's own agent says when it has asked its server.
-async fn ask(agent: &Agent, position: &Position) -> PositionCheck {
-    // Who does not answer has not said that there is none.
-    let Ok(view) = agent.cluster().await else { return PositionCheck::Silent };
-    let Some(primary) = primary(&view) else { return PositionCheck::Nobody };
-    let Ok(agent) = Agent::at(&primary.api_address) else { return PositionCheck::Silent };
-    agent.cluster().await.map_or(PositionCheck::Silent, |view| told(&view, position, Timestamp::now()))
+/// Queries the primary's own agent, because only that one reports when the position was read.
+async fn poll_primary(agent: &Agent, position: &Position) -> PositionCheck {
+    // A missing reply does not prove that there is no primary.
+    let Ok(view) = agent.cluster().await else { return PositionCheck::Unreachable };
+    let Some(primary) = primary(&view) else { return PositionCheck::NoPrimary };
+    let Ok(agent) = Agent::at(&primary.api_address) else { return PositionCheck::Unreachable };
+    agent.cluster().await.map_or(PositionCheck::Unreachable, |view| evaluate(&view, position, Timestamp::now()))
 }
 
-/// A server outside, which has no agent, is none.
+/// Ignores an external primary, which has no agent.
 fn primary(view: &ClusterView) -> Option<&MemberView> {
-    view.members.iter().find(|member| Some(member.id) == view.primary && !member.id.is_outside())
+    view.members.iter().find(|member| Some(member.id) == view.primary && !member.id.is_source())
 }
 
-fn told(view: &ClusterView, position: &Position, now: Timestamp) -> PositionCheck {
-    let Some(primary) = primary(view) else { return PositionCheck::Nobody };
+fn evaluate(view: &ClusterView, position: &Position, now: Timestamp) -> PositionCheck {
+    let Some(primary) = primary(view) else { return PositionCheck::NoPrimary };
     match &primary.held {
-        None => PositionCheck::Silent,
-        Some(held) if !has(held, position) => PositionCheck::Lacks,
-        // An older agent does not tell when.
-        Some(_) => PositionCheck::Held(primary.id, primary.held_ms.and_then(instant).unwrap_or(now)),
+        None => PositionCheck::Unreachable,
+        Some(current) if !has_reached(current, position) => PositionCheck::Behind,
+        // An older agent reports no time.
+        Some(_) => PositionCheck::Reached(primary.id, primary.held_ms.and_then(from_unix_ms).unwrap_or(now)),
     }
 }
 
@@ -114,20 +115,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_counts_from_when_the_primary_held_it_by_the_primarys_clock() {
+    fn backup_is_dated_by_the_primarys_clock() {
         let at = |text: &str| Position::Mariadb(text.parse().expect("GTIDs"));
-        let view = |held: Option<&str>, held_ms| {
-            let primary = MemberView { id: MemberId(1), held: held.map(at), held_ms, ..MemberView::default() };
+        let view = |gtids: Option<&str>, read_ms| {
+            let primary = MemberView { id: MemberId(1), held: gtids.map(at), held_ms: read_ms, ..MemberView::default() };
             ClusterView { primary: Some(MemberId(1)), members: vec![primary], ..ClusterView::default() }
         };
         let now = Timestamp::from_second(100).expect("an instant");
         let copy = at("0-2-110");
-        // A primary that was copied itself does not name who wrote before.
-        let held = view(Some("0-3-115"), Some(40_000));
-        assert_eq!(told(&held, &copy, now), PositionCheck::Held(MemberId(1), Timestamp::from_second(40).expect("an instant")));
-        assert_eq!(told(&view(Some("0-3-115"), None), &copy, now), PositionCheck::Held(MemberId(1), now));
-        assert_eq!(told(&view(Some("0-3-109"), Some(40_000)), &copy, now), PositionCheck::Lacks);
-        assert_eq!(told(&view(None, None), &copy, now), PositionCheck::Silent, "it may write on");
-        assert_eq!(told(&ClusterView { primary: None, ..held }, &copy, now), PositionCheck::Nobody);
+        // A primary that was itself cloned does not list the server IDs of earlier writers.
+        let gtids = view(Some("0-3-115"), Some(40_000));
+        assert_eq!(
+            evaluate(&gtids, &copy, now),
+            PositionCheck::Reached(MemberId(1), Timestamp::from_second(40).expect("an instant"))
+        );
+        assert_eq!(evaluate(&view(Some("0-3-115"), None), &copy, now), PositionCheck::Reached(MemberId(1), now));
+        assert_eq!(evaluate(&view(Some("0-3-109"), Some(40_000)), &copy, now), PositionCheck::Behind);
+        assert_eq!(evaluate(&view(None, None), &copy, now), PositionCheck::Unreachable, "it may write on");
+        assert_eq!(evaluate(&ClusterView { primary: None, ..gtids }, &copy, now), PositionCheck::NoPrimary);
     }
 }

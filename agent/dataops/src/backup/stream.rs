@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use regent_archive::paged::Sink;
-use regent_archive::{BaseId, Manifest, Place};
+use regent_archive::{BackupHistory, BaseId, Manifest};
 use regent_core::{EngineKind, MemberId, Position};
 use regent_engine::{Donor, Status};
 use regent_node::config::Config;
@@ -24,8 +24,7 @@ use super::heartbeat::Heartbeat;
 use super::start_time::manifest_at;
 use crate::progress::ProgressReport;
 
-/// For one query.
-const SHORT: Duration = Duration::from_secs(60);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes that are read at once. They stay in the CPU's cache until they are hashed.
 const BUFFER: usize = 256 << 10;
 
@@ -39,22 +38,22 @@ struct Streamed {
 }
 
 /// Backs up this member's server. After a failure the repository keeps nothing of it.
-pub(super) async fn store(config: &Config, me: MemberId, donor: &Donor, place: &Place) -> anyhow::Result<BaseId> {
-    let (heart, report) = (Heartbeat::of(config.exchange()), ProgressReport::new("uploading the backup"));
-    let told = |progress| {
-        heart.beat();
-        report.tell(progress);
+pub(super) async fn create(config: &Config, me: MemberId, donor: &Donor, history: &BackupHistory) -> anyhow::Result<BaseId> {
+    let (heartbeat, report) = (Heartbeat::of(config.exchange()), ProgressReport::new("uploading the backup"));
+    let on_progress = |progress| {
+        heartbeat.beat();
+        report.update(progress);
     };
-    let (sink, upload) = place.begin_upload(&config.upload_options()).await?;
+    let (sink, upload) = history.begin_upload(&config.upload_options()).await?;
     let id = upload.id().clone();
     let stored = Box::pin(async {
-        let transfer = async { Ok(upload.transfer(donor.bytes.unwrap_or_default(), &told).await?) };
+        let transfer = async { Ok(upload.transfer(donor.bytes.unwrap_or_default(), &on_progress).await?) };
         let (manifest, uploaded) = tokio::try_join!(read(config, me, sink), transfer)?;
         anyhow::Ok(uploaded.commit(manifest).await?)
     });
     if let Err(error) = stored.await {
         // Expiry removes what this cannot.
-        let _left = place.delete_base(&id).await;
+        let _deleted = history.delete_base(&id).await;
         return Err(error);
     }
     report.done(&id.to_string());

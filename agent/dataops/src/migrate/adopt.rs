@@ -7,14 +7,14 @@
 //! Each step is journaled before it starts and is idempotent. `--undo` rolls back from any step.
 
 mod data_dir;
+mod inspection_server;
 mod journal;
-mod mounted;
+mod mounted_config;
 mod mounts;
 mod old_server;
 mod pod;
 mod replica;
 mod report;
-mod restart_source;
 mod rules;
 mod undo;
 
@@ -29,12 +29,13 @@ use journal::{Journal, Step};
 use old_server::OldServer;
 use regent_core::{EngineKind, MemberId, Reason};
 use regent_engine::Finding;
-use regent_node::config::source::Source;
+use regent_node::config::source::ConfigSource;
 use regent_node::config::{Config, Database};
 use regent_node::server::temporary::TemporaryServer;
 use regent_sys::fs;
 use report::Report;
 
+pub use crate::compat::migrate_adopt::*;
 use crate::server_version;
 use crate::server_version::TransferMethod;
 
@@ -42,7 +43,7 @@ use crate::server_version::TransferMethod;
 #[derive(Clone, clap::Args)]
 pub struct AdoptArgs {
     #[command(flatten)]
-    source: Source,
+    source: ConfigSource,
     /// Adopt this data directory. Omit it if the data is already in `database.data_dir`.
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
@@ -76,29 +77,29 @@ pub struct AdoptArgs {
     json: bool,
 }
 
-/// Runs the command.
 pub fn run(args: &AdoptArgs) -> anyhow::Result<()> {
     if args.source.is_pod() {
         return pod::run(args);
     }
-    let config = args.source.load_alone()?;
-    let me = config.written_id().unwrap_or(MemberId(1));
+    let config = args.source.load_unmerged()?;
+    let me = config.configured_id().unwrap_or(MemberId(1));
     let Some(database) = config.database.clone() else {
         bail!(Reason::WrongMember.tag("a witness has no database: adopt on a member that has one"))
     };
-    let begun = Journal::read(&config.directory)?;
+    let existing = Journal::read(&config.directory)?;
     if args.set_aside {
         ensure!(
-            begun.is_none(),
+            existing.is_none(),
             Reason::OperationPending.tag("an adoption is in progress here: repeat it without --set-aside, or --undo it")
         );
         return replica::set_aside(args, &config, &database);
     }
     if args.undo {
-        let journal = begun.with_context(|| Reason::NoRollbackData.tag("nothing was adopted here: there is nothing to undo"))?;
+        let journal =
+            existing.with_context(|| Reason::NoRollbackData.tag("nothing was adopted here: there is nothing to undo"))?;
         return in_runtime(undo::run(args, config, me, journal));
     }
-    let journal = match begun {
+    let journal = match existing {
         Some(journal) if args.dry_run => {
             bail!(Reason::OperationPending.tag(format!(
                 "an adoption of {} is in progress here ({}): repeat it without --dry-run, or --undo it",
@@ -106,68 +107,67 @@ pub fn run(args: &AdoptArgs) -> anyhow::Result<()> {
                 journal.step
             )))
         }
-        Some(journal) if journal.runs_again() && journal.step > Step::Begun => {
+        Some(journal) if journal.is_old_running() && journal.step > Step::Inspected => {
             bail!(Reason::StillRunning.tag(format!(
                 "the old server was restarted on {}: roll back with --undo, and adopt again",
                 journal.from.display()
             )))
         }
-        // Whatever has come into the data since would be taken unseen.
-        Some(journal) if journal.runs_again() && Journal::is_stale(&config.directory) => {
+        // Inspect again, or changes made since the first inspection would be adopted unchecked.
+        Some(journal) if journal.is_old_running() && Journal::is_stale(&config.directory) => {
             let Journal { from, unit, .. } = journal;
-            examine(&AdoptArgs { from: Some(from), stop: unit.is_none(), stop_unit: unit, ..args.clone() }, &config, &database)?
+            inspect(&AdoptArgs { from: Some(from), stop: unit.is_none(), stop_unit: unit, ..args.clone() }, &config, &database)?
         }
         Some(journal) => Some(journal),
-        None => examine(args, &config, &database)?,
+        None => inspect(args, &config, &database)?,
     };
-    journal.map_or(Ok(()), |journal| in_runtime(go_on(args, config, me, journal)))
+    journal.map_or(Ok(()), |journal| in_runtime(resume(args, config, me, journal)))
 }
 
-/// Settings that people had and that are Regent's own since the adoption.
-pub fn overruled(config: &Config) -> Vec<String> {
+/// Parameters that the user had set and that Regent has managed since the adoption.
+pub fn overridden_settings(config: &Config) -> Vec<String> {
     Journal::read(&config.directory).ok().flatten().map(|journal| journal.old.taken.into_keys().collect()).unwrap_or_default()
 }
 
-/// The supervisor of a private server is bound to the thread that starts it: this one.
+/// Runs on this thread, because a temporary server's supervisor exits with the thread that started it.
 fn in_runtime<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
 }
 
-/// Asks the old server, and tells what was found out. `None`: that was all.
-fn examine(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Result<Option<Journal>> {
+/// Inspects the old server, prints the report and starts the journal. Returns `None` for a dry run.
+fn inspect(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Result<Option<Journal>> {
     let from = args.from.clone().unwrap_or_else(|| database.data_dir.clone());
     let from =
         fs::canonicalize(&from).with_context(|| format!("{}: specify the old data directory with --from", from.display()))?;
-    let place = DataDirFacts::look(config, database, &from)?;
-    let mut findings = place.judge();
+    let facts = DataDirFacts::inspect(config, database, &from)?;
+    let mut findings = facts.check();
     findings.extend(mounts::image_layer(&from).filter(|_| from != database.data_dir));
     let server = old_server::find(&from);
     let old = match &server {
-        // What holds for the directory alone may keep its server from being understood at all.
-        Some(server) if place.is_of_engine() => {
-            server.ask(config.engine, args.login.as_deref(), args.password_file.as_deref())?
+        // A server of another engine cannot be queried.
+        Some(server) if facts.matches_engine() => {
+            server.inspect(config.engine, args.login.as_deref(), args.password_file.as_deref())?
         }
-        _ => regent_engine::Examined::default(),
+        _ => regent_engine::PreflightReport::default(),
     };
     findings.extend(old.findings.clone());
     findings.extend(server.as_ref().and_then(|server| server.confinement(&database.data_dir)));
     findings.extend(server_version::compare(config, &old.heritage, TransferMethod::Files));
-    findings.extend(data_dir::settings_file(database, &old.heritage));
-    let (doors, found) = rules::take(config, database, old.heritage.rules.as_ref(), args.source.is_pod());
+    findings.extend(data_dir::check_settings_file(database, &old.heritage));
+    let (client_auth, found) = rules::import(config, database, old.heritage.rules.as_ref(), args.source.is_pod());
     findings.extend(found);
-    // What would keep the member from starting shows while the old server still runs.
-    // In a pod the certificates are the agent's alone.
+    // Find startup problems while the old server still runs. In a pod, only the agent can read the certificates.
     let checked = if args.source.is_pod() { regent_node::setup::check_engine(config) } else { regent_node::setup::check(config) };
-    findings.extend(checked.err().map(|error| Finding::refuse(format!("{error:#}"), "")));
-    if server.is_none() && place.is_of_engine() {
-        findings.push(Finding::refuse(
+    findings.extend(checked.err().map(|error| Finding::blocker(format!("{error:#}"), "")));
+    if server.is_none() && facts.matches_engine() {
+        findings.push(Finding::blocker(
             format!("no server runs on {}, so the data cannot be inspected", from.display()),
             "start it as usual, then adopt: this command shuts it down cleanly",
         ));
     }
-    findings.extend(server.as_ref().and_then(|server| how_to_stop(args, server)));
+    findings.extend(server.as_ref().and_then(|server| check_stop_flags(args, server)));
     findings.sort_by_key(|finding| !finding.refuses);
-    let report = Report::new(config.engine, &place, server.as_ref(), &old, &findings).with_rules(doors.rules.as_deref());
+    let report = Report::new(config.engine, &facts, server.as_ref(), &old, &findings).with_rules(client_auth.rules.as_deref());
     report.print(args.json)?;
     let refused = findings.iter().filter(|finding| finding.refuses).count();
     if refused > 0 && args.source.is_pod() {
@@ -184,25 +184,25 @@ fn examine(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Re
     );
     let mut journal = Journal::new(config, from, database.data_dir.clone(), old.heritage, args.stop_unit.clone());
     // They are read again after the stop, which is too late to find one unreadable.
-    journal.keep_files(config.engine)?;
+    journal.save_files(config.engine)?;
     if args.dry_run {
         return Ok(None);
     }
-    journal.doors = doors;
+    journal.client_auth = client_auth;
     journal.write(&config.directory)?;
     Ok(Some(journal))
 }
 
-/// Whoever starts the server again by itself must be told not to. Matters once it is really stopped only.
-fn how_to_stop(args: &AdoptArgs, server: &OldServer) -> Option<Finding> {
-    let told = args.stop || args.stop_unit.is_some();
+/// Checks that the flags allow stopping the server, and disable a unit that would restart it. Never blocks a dry run.
+fn check_stop_flags(args: &AdoptArgs, server: &OldServer) -> Option<Finding> {
+    let may_stop = args.stop || args.stop_unit.is_some();
     match &server.unit {
         Some(unit) if args.stop_unit.as_ref() != Some(unit) => {
-            let what = format!("the old server belongs to the unit {unit}, which would start it again");
+            let problem = format!("the old server belongs to the unit {unit}, which would start it again");
             let remedy = format!("let the adoption stop and disable it: --stop-unit {unit}");
-            Some(if args.dry_run { Finding::tell(what, remedy) } else { Finding::refuse(what, remedy) })
+            Some(if args.dry_run { Finding::warning(problem, remedy) } else { Finding::blocker(problem, remedy) })
         }
-        None if !told && !args.dry_run => Some(Finding::refuse(
+        None if !may_stop && !args.dry_run => Some(Finding::blocker(
             "the old server is running",
             "let the adoption stop it: --stop, or --stop-unit NAME if systemd manages it",
         )),
@@ -210,10 +210,10 @@ fn how_to_stop(args: &AdoptArgs, server: &OldServer) -> Option<Finding> {
     }
 }
 
-/// From wherever the journal is to the end.
-async fn go_on(args: &AdoptArgs, mut config: Config, me: MemberId, mut journal: Journal) -> anyhow::Result<()> {
-    let (directory, begun) = (config.directory.clone(), Instant::now());
-    let again = match args.source.is_pod() {
+/// Runs the remaining steps of the journal.
+async fn resume(args: &AdoptArgs, mut config: Config, me: MemberId, mut journal: Journal) -> anyhow::Result<()> {
+    let (directory, started) = (config.directory.clone(), Instant::now());
+    let hint = match args.source.is_pod() {
         true => "this pod retries; to roll back, set the annotation regent.dev/existing-data: return".to_owned(),
         false => format!("repeat `regent adopt {}`, or add --undo to roll back", args.source),
     };
@@ -225,42 +225,42 @@ async fn go_on(args: &AdoptArgs, mut config: Config, me: MemberId, mut journal: 
         );
         return Ok(());
     }
-    if journal.step == Step::Begun {
-        stop_old(&journal, config.engine).with_context(|| again.clone())?;
+    if journal.step == Step::Inspected {
+        stop_old(&journal, config.engine).with_context(|| hint.clone())?;
         if config.engine == EngineKind::Mariadb {
-            // People have written since it was asked.
+            // Clients may have written since the inspection.
             journal.old.gtid_state =
                 data_dir::last_gtids(&journal.from, &journal.old.log_index).unwrap_or(journal.old.gtid_state);
         }
-        journal.keep_files(config.engine)?;
-        journal.reach(Step::Stopped, &directory)?;
+        journal.save_files(config.engine)?;
+        journal.advance(Step::Stopped, &directory)?;
     }
     if journal.step == Step::Stopped {
         write_settings(&config, &journal)?;
         if args.source.is_pod() {
-            pod::take_sign(&journal.from)?;
+            pod::remove_notice(&journal.from)?;
         }
-        move_data(&journal.from, &journal.to).with_context(|| again.clone())?;
+        move_data(&journal.from, &journal.to).with_context(|| hint.clone())?;
         if args.source.is_pod() {
-            pod::leave_sign(&journal.from)?;
+            pod::write_notice(&journal.from)?;
         }
-        journal.reach(Step::Moved, &directory)?;
+        journal.advance(Step::Moved, &directory)?;
     }
-    config.take_server_settings().map_err(|message| anyhow!(message))?;
+    config.merge_settings_file().map_err(|message| anyhow!(message))?;
     println!("creating Regent's accounts on an isolated server …");
     let members: Vec<MemberId> =
         config.members.iter().filter(|member| !member.witness).map(|member| MemberId(member.id)).chain([me]).collect();
-    journal.reach(Step::Claiming, &directory)?;
-    let made = async {
+    journal.advance(Step::Claiming, &directory)?;
+    let setup = async {
         let server = TemporaryServer::open(&config, me, &journal.to, "adopt").await?.on_original_data();
         server.engine().adopt(server.host(), &members, &journal.old).await?;
         server.close().await?;
         anyhow::Ok(())
     };
-    made.await.with_context(|| format!("the data are intact in {}; {again}", journal.to.display()))?;
-    journal.reach(Step::Adopted, &directory)?;
+    setup.await.with_context(|| format!("the data are intact in {}; {hint}", journal.to.display()))?;
+    journal.advance(Step::Adopted, &directory)?;
     if !args.source.is_pod() {
-        report::next_steps(&args.source, &config, &journal, begun.elapsed());
+        report::print_next_steps(&args.source, &config, &journal, started.elapsed());
     }
     Ok(())
 }
@@ -276,16 +276,16 @@ fn stop_old(journal: &Journal, engine: EngineKind) -> anyhow::Result<()> {
                 .tag(format!("the old server was restarted (process {}): disable whatever starts it", server.pid))
         );
     }
-    match data_dir::not_clean(&journal.from, engine, &journal.old.log_index) {
-        Some(why) => bail!("{why}: start the old server again, and shut it down cleanly"),
+    match data_dir::unclean_shutdown(&journal.from, engine, &journal.old.log_index) {
+        Some(reason) => bail!("{reason}: start the old server again, and shut it down cleanly"),
         None => Ok(()),
     }
 }
 
-/// The same file for all members.
+/// Writes the imported parameters and client authentication rules. All members use the same files.
 fn write_settings(config: &Config, journal: &Journal) -> anyhow::Result<()> {
     let Some(database) = &config.database else { return Ok(()) };
-    journal.doors.write(database)?;
+    journal.client_auth.write(database)?;
     let Some(file) = &database.server_settings_file else { return Ok(()) };
     let mut text = "# Written by `regent adopt`: what people had set. The same on all members.\n".to_owned();
     for (name, value) in &journal.old.settings {
@@ -298,13 +298,13 @@ fn write_settings(config: &Config, journal: &Journal) -> anyhow::Result<()> {
     out.write_all(text.as_bytes()).and_then(|()| out.sync_all()).with_context(|| format!("cannot write {}", file.display()))
 }
 
-/// No byte is copied. May be repeated.
+/// Renames only, and copies nothing. Idempotent.
 fn move_data(from: &Path, to: &Path) -> anyhow::Result<()> {
     if from == to || (!from.exists() && to.exists()) {
         return Ok(());
     }
     if to.starts_with(from) || from.starts_with(to) {
-        return data_dir::pour(from, to);
+        return data_dir::move_contents(from, to);
     }
     let parent = to.parent().context("the data directory has no parent")?;
     if !parent.exists() {

@@ -4,12 +4,12 @@ use std::fmt;
 
 use anyhow::ensure;
 use jiff::Timestamp;
-use regent_archive::{Damage, Founding, Span, Store, fork};
+use regent_archive::{Damage, HistoryRecord, Repository, Span, fork};
 use regent_core::Reason;
 use regent_core::backup::BaseStatus;
 use serde::Serialize;
 
-use super::listing::{line, listed};
+use super::listing::{backup_statuses, summary_line};
 use super::location::{Location, LocationArgs};
 
 #[derive(clap::Args)]
@@ -40,7 +40,7 @@ struct History {
     /// This member writes to it.
     own: bool,
     abandoned: bool,
-    /// Why it left the history that it is a fork of.
+    /// Why it forked from its parent history.
     forked: Option<String>,
     archived_until: Option<Timestamp>,
     window: Vec<Span>,
@@ -48,22 +48,22 @@ struct History {
     damage: Vec<Damage>,
 }
 
-/// Refuses to pick a history while it has forks that no operator has decided about. Returns the one that was kept.
-pub(crate) async fn kept(store: &Store, cluster: &str, history: &str) -> anyhow::Result<String> {
+/// Returns the one fork of `history` that is not abandoned. Fails if an operator has yet to choose among several.
+pub(crate) async fn surviving(store: &Repository, cluster: &str, history: &str) -> anyhow::Result<String> {
     let mut open = store.open_forks(cluster, history).await?;
-    let why = format!(
+    let reason = format!(
         "two copies of the cluster have written to this repository, so select one with --backup-history: {}. \
          `regent repository histories` describes them",
         open.join(", ")
     );
-    ensure!(open.len() <= 1, Reason::BackupForked.tag(why));
+    ensure!(open.len() <= 1, Reason::BackupForked.tag(reason));
     Ok(open.pop().unwrap_or_else(|| history.to_owned()))
 }
 
 pub(super) async fn list(args: &ListArgs) -> anyhow::Result<()> {
     let (location, mut all) = (args.location.open().await?, Vec::new());
-    for founding in location.histories().await? {
-        all.push(describe(&location, founding).await?);
+    for record in location.histories().await? {
+        all.push(describe(&location, record).await?);
     }
     if args.json {
         println!("{:#}", serde_json::json!({ "histories": all }));
@@ -73,11 +73,11 @@ pub(super) async fn list(args: &ListArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn describe(location: &Location, Founding { id, at, .. }: Founding) -> anyhow::Result<History> {
-    let place = location.place(&id);
-    place.assume(&place.last_scrub().await?.damage);
-    let mut outline = place.outline().await?;
-    if place.is_encrypted() {
+async fn describe(location: &Location, HistoryRecord { id, at, .. }: HistoryRecord) -> anyhow::Result<History> {
+    let backups = location.history(&id);
+    backups.assume_damaged(&backups.last_scrub().await?.damage);
+    let mut outline = backups.outline().await?;
+    if backups.is_encrypted() {
         outline.skip_other_keys();
     }
     let overview = outline.overview();
@@ -85,9 +85,9 @@ async fn describe(location: &Location, Founding { id, at, .. }: Founding) -> any
         since: at,
         own: location.own.as_ref() == Some(&id),
         abandoned: !location.store.open_forks(&location.cluster, &id).await?.contains(&id),
-        forked: place.fork().await?.map(|fork| fork.why),
+        forked: backups.fork().await?.map(|fork| fork.reason),
         archived_until: overview.log_end,
-        bases: listed(&overview, ""),
+        bases: backup_statuses(&overview, ""),
         window: overview.window,
         damage: overview.damage,
         id,
@@ -110,9 +110,9 @@ pub(super) async fn resolve(args: &ResolveArgs) -> anyhow::Result<()> {
         println!("Would keep {keep}, and abandon {}. Nothing was changed: this was a dry run.", others.join(", "));
         return Ok(());
     }
-    location.place(keep).set_abandoned(false).await?;
+    location.history(keep).set_abandoned(false).await?;
     for id in &others {
-        location.place(id).set_abandoned(true).await?;
+        location.history(id).set_abandoned(true).await?;
     }
     location.announce_change();
     println!("Kept {keep}, and abandoned {}. No backup was deleted.", others.join(", "));
@@ -124,10 +124,10 @@ impl fmt::Display for History {
         let marks = [(self.own, ", this member writes here"), (self.abandoned, ", abandoned")];
         let marks: String = marks.into_iter().filter_map(|(applies, mark)| applies.then_some(mark)).collect();
         writeln!(f, "{}, since {:.0}{marks}", self.id, self.since)?;
-        self.forked.iter().try_for_each(|why| writeln!(f, "  forked      {why}"))?;
+        self.forked.iter().try_for_each(|reason| writeln!(f, "  forked      {reason}"))?;
         self.archived_until.iter().try_for_each(|until| writeln!(f, "  archived    until {until:.0}"))?;
         self.window.iter().try_for_each(|span| writeln!(f, "  restorable  {} to {}", span.from, span.to))?;
-        self.bases.iter().try_for_each(|base| writeln!(f, "  backup      {}", line(base)))?;
+        self.bases.iter().try_for_each(|base| writeln!(f, "  backup      {}", summary_line(base)))?;
         self.damage.iter().try_for_each(|damage| writeln!(f, "  DAMAGED     {damage}"))
     }
 }

@@ -1,13 +1,13 @@
 //! Base backups and dumps as users see them. Pure.
 
 use regent_archive::Overview;
-use regent_archive::catalogue::Base;
+use regent_archive::catalogue::BaseBackup;
 use regent_core::backup::BaseStatus;
-use regent_node::clock::instant;
+use regent_node::clock::from_unix_ms;
 
-/// The base backups or dumps of one history. Damage withdraws their verification.
-pub(crate) fn listed(overview: &Overview, founding: &str) -> Vec<BaseStatus> {
-    let status = |base: &Base| BaseStatus {
+/// The base backups or dumps of one history. Damaged ones are shown as unverified.
+pub(crate) fn backup_statuses(overview: &Overview, history_id: &str) -> Vec<BaseStatus> {
+    let status = |base: &BaseBackup| BaseStatus {
         id: base.id.to_string(),
         at_ms: base.manifest.at.as_millisecond().try_into().unwrap_or(0),
         member: base.manifest.member.clone(),
@@ -15,16 +15,15 @@ pub(crate) fn listed(overview: &Overview, founding: &str) -> Vec<BaseStatus> {
         stored: base.manifest.stored,
         verified: base.verified.is_some() && !overview.unusable.contains_key(&base.id),
         encrypted: base.manifest.encrypted,
-        founding: founding.to_owned(),
+        founding: history_id.to_owned(),
         version: base.manifest.server_version.clone(),
         unusable: overview.unusable.get(&base.id).cloned().unwrap_or_default(),
     };
     overview.bases.iter().map(status).collect()
 }
 
-/// One base backup or dump.
-pub(crate) fn line(base: &BaseStatus) -> String {
-    let (at, mib) = (instant(base.at_ms).unwrap_or_default(), base.bytes as f64 / f64::from(1 << 20));
+pub(crate) fn summary_line(base: &BaseStatus) -> String {
+    let (at, mib) = (from_unix_ms(base.at_ms).unwrap_or_default(), base.bytes as f64 / f64::from(1 << 20));
     let state = if base.unusable.is_empty() { String::new() } else { format!(", UNUSABLE: {}", base.unusable) };
     format!("{} of {at:.3}, by {}, {mib:.1} MiB{state}", base.id, base.member)
 }

@@ -1,10 +1,10 @@
 //! Finds a cluster's backups, by a member's configuration or by the repository's URL alone.
 
 use anyhow::{Context as _, ensure};
-use regent_archive::{Founding, Place, Store};
+use regent_archive::{BackupHistory, HistoryRecord, Repository};
 use regent_core::Reason;
 use regent_node::config::Config;
-use regent_node::config::source::Source;
+use regent_node::config::source::ConfigSource;
 use regent_node::state::backup_status;
 
 use super::related;
@@ -18,7 +18,7 @@ use crate::command::StoreArgs;
 )]
 pub(crate) struct LocationArgs {
     #[command(flatten)]
-    source: Source,
+    source: ConfigSource,
     #[command(flatten)]
     store: StoreArgs,
     /// With --store: use the backups of the cluster with this name. For a cluster on Kubernetes, append /NAMESPACE to the URL.
@@ -27,7 +27,7 @@ pub(crate) struct LocationArgs {
 }
 
 pub(crate) struct Location {
-    pub(crate) store: Store,
+    pub(crate) store: Repository,
     pub(crate) cluster: String,
     pub(crate) config: Option<Config>,
     /// The history that this member writes to, if its agent runs.
@@ -36,25 +36,25 @@ pub(crate) struct Location {
 
 impl LocationArgs {
     pub(crate) async fn open(&self) -> anyhow::Result<Location> {
-        if let Some((settings, cluster)) = self.store.given().zip(self.cluster.clone()) {
-            return Ok(Location { store: Store::open(&settings)?, cluster, config: None, own: None });
+        if let Some((settings, cluster)) = self.store.explicit_settings().zip(self.cluster.clone()) {
+            return Ok(Location { store: Repository::open(&settings)?, cluster, config: None, own: None });
         }
         let config = self.source.load_for_backups()?;
-        let (store, own) = (Store::open(&self.store.settings(&config)?)?, current_history(&config).await);
+        let (store, own) = (Repository::open(&self.store.settings(&config)?)?, current_history(&config).await);
         Ok(Location { store, cluster: config.cluster.clone(), config: Some(config), own })
     }
 }
 
 impl Location {
-    pub(crate) fn place(&self, history: &str) -> Place {
-        Place::open(&self.store, &self.cluster, history)
+    pub(crate) fn history(&self, id: &str) -> BackupHistory {
+        BackupHistory::open(&self.store, &self.cluster, id)
     }
 
     /// All histories under the cluster's name, oldest first. There is at least one.
-    pub(crate) async fn histories(&self) -> anyhow::Result<Vec<Founding>> {
-        let (all, url) = (self.store.foundings(&self.cluster).await?, self.store.url());
-        let why = format!("{url} has no backups of a cluster '{}': check the URL and the name", self.cluster);
-        ensure!(!all.is_empty(), Reason::NoBaseBackup.tag(why));
+    pub(crate) async fn histories(&self) -> anyhow::Result<Vec<HistoryRecord>> {
+        let (all, url) = (self.store.histories(&self.cluster).await?, self.store.url());
+        let reason = format!("{url} has no backups of a cluster '{}': check the URL and the name", self.cluster);
+        ensure!(!all.is_empty(), Reason::NoBaseBackup.tag(reason));
         Ok(all)
     }
 
@@ -73,7 +73,7 @@ impl Location {
     /// Makes the local archiver show a change at once. The others notice it within a minute.
     pub(crate) fn announce_change(&self) {
         if let Some(config) = self.config.as_ref().filter(|_| self.own.is_some()) {
-            let _only_faster = regent_sys::file::create_shared(&config.exchange().join(backup_status::RESCAN));
+            let _best_effort = regent_sys::file::create_shared(&config.exchange().join(backup_status::RESCAN_FILE));
         }
     }
 }

@@ -3,30 +3,31 @@
 use std::path::Path;
 
 use jiff::Timestamp;
-use regent_archive::layout::cluster_and_life;
-use regent_archive::{Error, Founding, Place, Predecessor, Store};
+use regent_archive::layout::split_history_id;
+use regent_archive::{BackupHistory, Error, HistoryRecord, Predecessor, Repository};
 use regent_sys::fs;
 
 /// In the data directory. A restore leaves it for the first archiver of the new cluster.
-const MARKER: &str = ".regent-predecessor";
+const PREDECESSOR_FILE: &str = ".regent-predecessor";
 
 /// A history from before a restore, an upgrade or a fork.
 pub(crate) struct Related {
     pub(crate) id: String,
     /// When the next history began.
     pub(crate) superseded_at: Option<Timestamp>,
-    /// False if its cluster may only be stopped. It is then listed, but nothing of it is deleted.
+    /// False if its cluster may merely be stopped. The history is then listed, but nothing in it is deleted.
     pub(crate) is_owned: bool,
 }
 
 /// Oldest first, without `own`.
-pub(crate) async fn of(store: &Store, cluster: &str, own: &str) -> Result<Vec<Related>, Error> {
-    let all = store.foundings(cluster).await?;
-    let of_cluster = |id: &str| all.iter().filter(|history| cluster_and_life(&history.id).0 == id).collect::<Vec<_>>();
-    let (mut found, mut histories, mut is_owned) = (Vec::<(&Founding, bool)>::new(), of_cluster(cluster_and_life(own).0), true);
+pub(crate) async fn of(store: &Repository, cluster: &str, own: &str) -> Result<Vec<Related>, Error> {
+    let all = store.histories(cluster).await?;
+    let of_cluster = |id: &str| all.iter().filter(|history| split_history_id(&history.id).0 == id).collect::<Vec<_>>();
+    let (mut found, mut histories, mut is_owned) =
+        (Vec::<(&HistoryRecord, bool)>::new(), of_cluster(split_history_id(own).0), true);
     while let Some(&first) = histories.first().filter(|first| found.iter().all(|(known, _)| known.id != first.id)) {
         found.extend(histories.iter().map(|history| (*history, is_owned)));
-        let Some(predecessor) = Place::open(store, cluster, &first.id).predecessor().await? else { break };
+        let Some(predecessor) = BackupHistory::open(store, cluster, &first.id).predecessor().await? else { break };
         (histories, is_owned) = (of_cluster(&predecessor.cluster_id), is_owned && predecessor.replaced);
         // The restore was a rehearsal, or it was rolled back.
         if was_written_since(store, &histories, first.at).await? {
@@ -34,14 +35,14 @@ pub(crate) async fn of(store: &Store, cluster: &str, own: &str) -> Result<Vec<Re
         }
     }
     found.sort_by_key(|(history, _)| history.at);
-    let next = |history: &Founding| found.iter().map(|(next, _)| next.at).find(|at| *at > history.at);
+    let next = |history: &HistoryRecord| found.iter().map(|(next, _)| next.at).find(|at| *at > history.at);
     let others = found.iter().filter(|(history, _)| history.id != own);
     Ok(others.map(|&(history, is_owned)| Related { id: history.id.clone(), superseded_at: next(history), is_owned }).collect())
 }
 
-async fn was_written_since(store: &Store, histories: &[&Founding], since: Timestamp) -> Result<bool, Error> {
+async fn was_written_since(store: &Repository, histories: &[&HistoryRecord], since: Timestamp) -> Result<bool, Error> {
     for history in histories {
-        if Place::open(store, &history.cluster, &history.id).outline().await?.overview().log_end > Some(since) {
+        if BackupHistory::open(store, &history.cluster, &history.id).outline().await?.overview().log_end > Some(since) {
             return Ok(true);
         }
     }
@@ -49,14 +50,14 @@ async fn was_written_since(store: &Store, histories: &[&Founding], since: Timest
 }
 
 /// Blocks.
-pub(crate) fn mark(data: &Path, cluster_id: String, replaced: bool) -> anyhow::Result<()> {
+pub(crate) fn write_predecessor(data: &Path, cluster_id: String, replaced: bool) -> anyhow::Result<()> {
     let mut predecessor = Predecessor::default();
     (predecessor.cluster_id, predecessor.replaced) = (cluster_id, replaced);
-    regent_sys::file::write_private(&data.join(MARKER), serde_json::to_vec(&predecessor)?)?;
-    Ok(regent_archive::replay::give(data)?)
+    regent_sys::file::write_private(&data.join(PREDECESSOR_FILE), serde_json::to_vec(&predecessor)?)?;
+    Ok(regent_archive::replay::inherit_owner(data)?)
 }
 
 /// Blocks.
-pub(crate) fn marked(data: &Path) -> Option<Predecessor> {
-    serde_json::from_slice(&fs::read(data.join(MARKER)).ok()?).ok()
+pub(crate) fn read_predecessor(data: &Path) -> Option<Predecessor> {
+    serde_json::from_slice(&fs::read(data.join(PREDECESSOR_FILE)).ok()?).ok()
 }

@@ -39,14 +39,14 @@ pub(super) struct Args {
 }
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
-    regent_node::server::temporary::bind(args.bound_to)?;
+    regent_node::server::temporary::bind_to_parent(args.bound_to)?;
     let mut location = args.location.open().await?;
     let backup = location.config.as_ref().and_then(|config| config.backup.clone());
     let rate = args.max_rate_mb.or_else(|| backup.as_ref()?.scrub_rate_mb).unwrap_or(DEFAULT_RATE_MB);
     location.store = location.store.with_limits(Limits::new(None, Some(rate)));
     let scrubs = scrub_all(args, &location, location.select(args.backup_history.as_deref()).await?).await;
     if let Some((config, own)) = location.config.as_ref().zip(location.own.as_ref()).filter(|_| !args.dry_run) {
-        report::record(&location.place(own), Task::Scrub, config, scrubs.as_ref().err()).await;
+        report::record(&location.history(own), Task::Scrub, config, scrubs.as_ref().err()).await;
         location.announce_change();
     }
     let scrubs = scrubs?;
@@ -67,15 +67,15 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
 async fn scrub_all(args: &Args, location: &Location, histories: Vec<String>) -> anyhow::Result<BTreeMap<String, Scrub>> {
     let mut scrubs = BTreeMap::new();
     for history in histories {
-        let (place, report) = (location.place(&history), ProgressReport::new("scrubbing"));
-        let mut scrub = Box::pin(place.scrub(&|progress| report.tell(progress))).await?;
+        let (backups, report) = (location.history(&history), ProgressReport::new("scrubbing"));
+        let mut scrub = Box::pin(backups.scrub(&|progress| report.update(progress))).await?;
         report.done(&history);
-        let before = place.last_scrub().await?.damage;
+        let before = backups.last_scrub().await?.damage;
         for damage in &mut scrub.damage {
             damage.acknowledged = args.acknowledge || damage.is_acknowledged_in(&before);
         }
         if !args.dry_run {
-            place.record_scrub(&scrub).await.context("cannot record the result (--dry-run needs no write access)")?;
+            backups.record_scrub(&scrub).await.context("cannot record the result (--dry-run needs no write access)")?;
         }
         scrubs.insert(history, scrub);
     }

@@ -5,23 +5,21 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use jiff::Timestamp;
-use regent_archive::{Error, Place, Verified};
+use regent_archive::{BackupHistory, Error, Verified};
 use regent_core::backup::Drill;
 use regent_core::{MemberId, Reason};
 use regent_node::clock;
 use regent_node::config::Config;
 use serde::Serialize;
 
-use super::made;
+use super::app_password;
 use super::plan::{RestorePlan, Unrestorable};
 use super::temporary;
 use crate::command::Cancelled;
 use crate::scratch;
 
-/// For reading all tables.
-const LONG: Duration = Duration::from_secs(24 * 3600);
-/// The status shows this many characters of an error.
-const SHOWN: usize = 600;
+const READ_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+const MAX_ERROR_CHARS: usize = 600;
 
 const NO_SPACE: &str = "not enough disk space for a restore drill: use a larger scratch directory (backup.scratch) or a backup \
     host (backup.member), or set backup.drill_at to \"off\" and run `regent verify-backup` on another machine";
@@ -41,37 +39,37 @@ pub(super) struct Report {
 }
 
 /// Restores everything that was archived, reads every table, and removes the copy. Records the outcome.
-pub(super) async fn run(config: &Config, me: MemberId, choice: &RestorePlan) -> anyhow::Result<Report> {
+pub(super) async fn run(config: &Config, me: MemberId, plan: &RestorePlan) -> anyhow::Result<Report> {
     let _claim = scratch::Claim::take(config, scratch::DRILL)?;
-    if !choice.shortfalls.is_empty() {
-        let error = anyhow::anyhow!("the newest backup and log cannot be restored: {}", choice.shortfalls.join("; "));
-        record_unplanned(&choice.place, &config.member.name, &error).await;
+    if !plan.shortfalls.is_empty() {
+        let error = anyhow::anyhow!("the newest backup and log cannot be restored: {}", plan.shortfalls.join("; "));
+        record_unplanned(&plan.history, &config.member.name, &error).await;
         return Err(error);
     }
-    let (began, password) = (Instant::now(), made(config, me)?);
-    let drilled = temporary::with_restored((config, me), scratch::DRILL, (choice, &password), async |server, restored| {
-        let took = began.elapsed();
-        let alone = server.engine().alone().context("this engine has no drill")?;
-        let tables = alone.read_all(LONG).await?;
-        let read = began.elapsed();
-        if choice.base.verified.is_none() {
-            alone.try_out(LONG).await.context("the restored copy cannot be written to")?;
+    let (started, password) = (Instant::now(), app_password(config, me)?);
+    let drilled = temporary::with_restored((config, me), scratch::DRILL, (plan, &password), async |server, restored| {
+        let took = started.elapsed();
+        let ops = server.engine().alone().context("this engine has no drill")?;
+        let tables = ops.read_all(READ_TIMEOUT).await?;
+        let read = started.elapsed();
+        if plan.base.verified.is_none() {
+            ops.try_out(READ_TIMEOUT).await.context("the restored copy cannot be written to")?;
         }
         let report = Report {
-            backup: choice.base.id.to_string(),
-            bytes: choice.base.manifest.bytes,
-            log_bytes: choice.log(),
+            backup: plan.base.id.to_string(),
+            bytes: plan.base.manifest.bytes,
+            log_bytes: plan.log_bytes(),
             tables,
             download_ms: restored.download.as_millis(),
             replay_ms: took.saturating_sub(restored.download).as_millis(),
             read_ms: read.saturating_sub(took).as_millis(),
-            write_ms: began.elapsed().saturating_sub(read).as_millis(),
+            write_ms: started.elapsed().saturating_sub(read).as_millis(),
         };
         Ok((took, report))
     });
     match Box::pin(drilled).await {
         Ok((took, report)) => {
-            record_success(config, choice, took).await.context("the drill passed, but its outcome was not stored")?;
+            record_success(config, plan, took).await.context("the drill passed, but its outcome was not stored")?;
             Ok(report)
         }
         Err(error) if error.is::<Cancelled>() => Err(error),
@@ -80,7 +78,7 @@ pub(super) async fn run(config: &Config, me: MemberId, choice: &RestorePlan) -> 
             let is_damage =
                 super::target::damage_in(&error).is_some_and(|damage| damage.is_data() && !damage.needs_another_key());
             let error = if is_damage { error.context(Reason::BackupDamaged.tag("the backup is damaged")) } else { error };
-            record_failure(&choice.place, outcome(config, choice, began.elapsed()), &error).await;
+            record_failure(&plan.history, outcome(config, plan, started.elapsed()), &error).await;
             Err(error)
         }
     }
@@ -88,28 +86,28 @@ pub(super) async fn run(config: &Config, me: MemberId, choice: &RestorePlan) -> 
 
 /// Records that a drill found nothing to restore. Other errors, such as a wrong --key, say nothing about the backups.
 pub(super) async fn record_refusal(member: &str, error: &anyhow::Error) {
-    if let Some(Unrestorable { place: Some(place), .. }) = error.downcast_ref()
+    if let Some(Unrestorable { backups: Some(history), .. }) = error.downcast_ref()
         && !Reason::BackupKeyInvalid.is_in(&error.to_string())
     {
-        record_unplanned(place, member, error).await;
+        record_unplanned(history, member, error).await;
     }
 }
 
-async fn record_unplanned(place: &Place, member: &str, error: &anyhow::Error) {
-    record_failure(place, Drill { at_ms: clock::wall_ms(), member: member.to_owned(), ..Drill::default() }, error).await;
+async fn record_unplanned(history: &BackupHistory, member: &str, error: &anyhow::Error) {
+    record_failure(history, Drill { at_ms: clock::wall_ms(), member: member.to_owned(), ..Drill::default() }, error).await;
 }
 
 /// The outcome comes last, because it makes the primary's archiver read the catalog again.
-async fn record_success(config: &Config, choice: &RestorePlan, took: Duration) -> Result<(), Error> {
-    if choice.base.verified.is_none() {
+async fn record_success(config: &Config, plan: &RestorePlan, took: Duration) -> Result<(), Error> {
+    if plan.base.verified.is_none() {
         let checked = ["restored", "promoted", "written to", "read"].map(str::to_owned).to_vec();
-        match choice.place.verified(&choice.base.id, &Verified { at: Timestamp::now(), checked }).await {
+        match plan.history.record_verification(&plan.base.id, &Verified { at: Timestamp::now(), checked }).await {
             // Another machine may have verified it meanwhile.
             Ok(()) | Err(Error::Taken { .. }) => {}
             Err(error) => return Err(error),
         }
     }
-    choice.place.record_drill(&outcome(config, choice, took)).await
+    plan.history.record_drill(&outcome(config, plan, took)).await
 }
 
 impl fmt::Display for Report {
@@ -121,21 +119,21 @@ impl fmt::Display for Report {
     }
 }
 
-pub(super) fn outcome(config: &Config, choice: &RestorePlan, took: Duration) -> Drill {
+pub(super) fn outcome(config: &Config, plan: &RestorePlan, took: Duration) -> Drill {
     Drill {
         at_ms: clock::wall_ms(),
         member: config.member.name.clone(),
-        base: choice.base.id.to_string(),
-        log_bytes: choice.log(),
+        base: plan.base.id.to_string(),
+        log_bytes: plan.log_bytes(),
         duration_ms: took.as_millis().try_into().unwrap_or(u64::MAX),
         error: String::new(),
     }
 }
 
-/// Whoever restores may have read access only, so a failed upload is not an error.
-pub(crate) async fn record_failure(place: &Place, drill: Drill, error: &anyhow::Error) {
-    let error = format!("{error:#}").split_whitespace().collect::<Vec<_>>().join(" ").chars().take(SHOWN).collect();
-    if let Err(error) = place.record_drill(&Drill { error, ..drill }).await {
+/// The user may have read-only access to the repository, so a failed upload is not an error.
+pub(crate) async fn record_failure(history: &BackupHistory, drill: Drill, error: &anyhow::Error) {
+    let error = format!("{error:#}").split_whitespace().collect::<Vec<_>>().join(" ").chars().take(MAX_ERROR_CHARS).collect();
+    if let Err(error) = history.record_drill(&Drill { error, ..drill }).await {
         tracing::warn!(%error, "The backup status will not show this failure");
     }
 }

@@ -2,35 +2,35 @@
 
 use std::path::Path;
 
-use regent_archive::{Agent, Whose};
+use regent_archive::{Agent, HistorySelector};
 use regent_consensus::Identity;
 use regent_node::config::Config;
 use regent_supervisor::cluster_marker;
 use regent_sys::file::with_suffix;
 
-use super::rollback::BEFORE;
+use super::rollback::BEFORE_SUFFIX;
 
-/// `from`, `founding`: what a person has named.
-pub(super) async fn whose(config: &Config, from: Option<&str>, founding: Option<&str>) -> Whose {
-    if let Some(founding) = founding {
-        return Whose::Founding(founding.to_owned());
+/// `from` and `history_id` are the user's explicit choices.
+pub(super) async fn selector(config: &Config, from: Option<&str>, history_id: Option<&str>) -> HistorySelector {
+    if let Some(history_id) = history_id {
+        return HistorySelector::Founding(history_id.to_owned());
     }
     if from.is_some_and(|from| from != config.cluster) {
-        return Whose::Named;
+        return HistorySelector::Named;
     }
     let view = match Agent::new(config.listen.host, config.listen.api) {
         Ok(agent) => agent.cluster().await.ok(),
         Err(_) => None,
     };
     match view.filter(|view| view.name == config.cluster && !view.cluster_id.is_empty()) {
-        Some(view) => Whose::Own(view.cluster_id, Some(view.life)),
-        None => own(config).map_or(Whose::Named, |cluster| Whose::Own(cluster, None)),
+        Some(view) => HistorySelector::Own(view.cluster_id, Some(view.life)),
+        None => local_cluster_id(config).map_or(HistorySelector::Named, |cluster| HistorySelector::Own(cluster, None)),
     }
 }
 
-/// What lies on this member's disks says it, also where a restore was interrupted that had set it aside.
-pub(super) fn own(config: &Config) -> Option<String> {
-    let both = |path: &Path| [path.to_owned(), with_suffix(path, BEFORE)];
+/// Reads the cluster ID from disk, including directories that an interrupted restore has set aside.
+pub(super) fn local_cluster_id(config: &Config) -> Option<String> {
+    let both = |path: &Path| [path.to_owned(), with_suffix(path, BEFORE_SUFFIX)];
     let of_data = |data: &Path| cluster_marker::read(data).ok().flatten();
     let mut data = config.database.iter().flat_map(|database| both(&database.data_dir));
     both(&config.directory).iter().find_map(|path| cluster_id(path)).or_else(|| data.find_map(|path| of_data(&path)))

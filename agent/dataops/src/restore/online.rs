@@ -9,103 +9,98 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 use regent_archive::Agent;
 use regent_core::{MemberId, Position, Reason};
-use regent_engine::{Secret, parts_data};
+use regent_engine::{Secret, relocates_data};
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
 use regent_sys::file::with_suffix;
 use regent_sys::fs;
 
 use super::plan::RestorePlan;
-use super::rollback::BEFORE;
-use super::target::{Target, check_program, see_room};
+use super::rollback::BEFORE_SUFFIX;
+use super::target::{TargetDir, check_binary, check_space};
 use super::{Args, TargetArgs};
 use crate::free_space::SpaceBudget;
-use crate::scratch::{clear, sweep};
+use crate::scratch::{clear, remove_siblings};
 
-const READY: &str = ".restored";
-/// Behind it stands the life whose data they are.
-const KEPT: &str = ".life-";
-/// What is being removed: nothing takes it for data.
-const GONE: &str = ".gone-";
-/// Failovers may use up so many timelines until the backup is taken in.
-const LEFT_OUT: u32 = 64;
+const READY_SUFFIX: &str = ".restored";
+/// Followed by the number of the data incarnation.
+const RETAINED_SUFFIX: &str = ".life-";
+/// Marks a directory that is being deleted, so that it is never mistaken for data.
+const TRASH_SUFFIX: &str = ".gone-";
+/// Timelines reserved for failovers that happen before the restored data is swapped in.
+const TIMELINE_GAP: u32 = 64;
 
-/// Whether something is kept of the time before a restore that was made while the cluster ran.
-pub(crate) fn keeps(data: &Path) -> bool {
-    !beside_with(data, KEPT).is_empty()
+/// Whether pre-restore data from an online restore exists.
+pub(crate) fn has_retained_data(data: &Path) -> bool {
+    !siblings(data, RETAINED_SUFFIX).is_empty()
 }
 
-/// Directories beside `data` whose names go on with `end`.
-fn beside_with(data: &Path, end: &str) -> Vec<PathBuf> {
-    let start = with_suffix(data, end);
-    let Some((folder, start)) = start.parent().zip(start.file_name().and_then(|name| name.to_str())) else { return Vec::new() };
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+/// The entries that match `<data><suffix>*`.
+fn siblings(data: &Path, suffix: &str) -> Vec<PathBuf> {
+    let prefix = with_suffix(data, suffix);
+    let Some((dir, prefix)) = prefix.parent().zip(prefix.file_name().and_then(|name| name.to_str())) else { return Vec::new() };
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries
-        .filter(|entry| entry.file_name().to_str().is_some_and(|name| name.starts_with(start)))
+        .filter(|entry| entry.file_name().to_str().is_some_and(|name| name.starts_with(prefix)))
         .map(|entry| entry.path())
         .collect()
 }
 
-/// Makes it, or says only what would be.
-///
-/// # Errors
-/// What stands against it, or failed: nothing of it is left then.
-pub(super) async fn make(
+/// Restores into `<data>.restored`. A dry run only checks. A failure leaves nothing behind.
+pub(super) async fn prepare(
     config: &Config,
     me: MemberId,
-    choice: &mut RestorePlan,
-    made: &Secret,
+    plan: &mut RestorePlan,
+    password: &Secret,
     args: &Args,
 ) -> anyhow::Result<()> {
-    see_fit(config)?;
+    check_preconditions(config)?;
     let data = &config.database.as_ref().context("a witness has no database")?.data_dir;
-    let ready = ready_place(data);
-    let room = SpaceBudget::of(&ready, &[data])?;
+    let ready = ready_dir(data);
+    let budget = SpaceBudget::of(&ready, &[data])?;
     if args.dry_run {
-        see_room(&room, choice)?;
-        check_program(config, &choice.base.manifest.server_version)?;
+        check_space(&budget, plan)?;
+        check_binary(config, &plan.base.manifest.server_version)?;
         // `regentctl restore` begins with a dry run, and an earlier failure must not forbid another attempt.
-        if let Err(failure) = choice.check_last_failure().await {
+        if let Err(failure) = plan.check_last_failure().await {
             println!("  WARNING  {failure:#}");
         }
         println!("Nothing was changed: this was a dry run.");
         return Ok(());
     }
     let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await?;
-    let held = view.members.iter().find(|member| Some(member.id) == view.primary).and_then(|member| member.held.as_ref());
-    choice.above = held.and_then(Position::timeline).map_or(0, |timeline| timeline.saturating_add(LEFT_OUT));
-    forget(config, me).await?;
-    see_room(&room, choice)?;
-    let held = Target::scratch(&ready, room).holding_events(args.hold_events).restore(config, me, choice, made).await?.report();
-    sweep(&ready, data);
-    println!("Ready and verified: the restored copy is at position {held}.");
+    let position = view.members.iter().find(|member| Some(member.id) == view.primary).and_then(|member| member.held.as_ref());
+    plan.above_timeline = position.and_then(Position::timeline).map_or(0, |timeline| timeline.saturating_add(TIMELINE_GAP));
+    discard(config, me).await?;
+    check_space(&budget, plan)?;
+    let position =
+        TargetDir::scratch(&ready, budget).holding_events(args.hold_events).restore(config, me, plan, password).await?.report();
+    remove_siblings(&ready, data);
+    println!("Ready and verified: the restored copy is at position {position}.");
     Ok(())
 }
 
-/// Where data lie that a member is to take in.
-pub(crate) fn ready_place(data: &Path) -> PathBuf {
-    with_suffix(data, READY)
+/// The directory that the member swaps in.
+pub(crate) fn ready_dir(data: &Path) -> PathBuf {
+    with_suffix(data, READY_SUFFIX)
 }
 
-/// Refuses where something is kept already, or the data lie in more than one place.
-///
-/// # Errors
-/// What is in the way, and what takes it away.
-pub(crate) fn see_fit(config: &Config) -> anyhow::Result<()> {
+/// Fails if rollback data already exists, or if a parameter puts files outside the data directory.
+pub(crate) fn check_preconditions(config: &Config) -> anyhow::Result<()> {
     let database = config
         .database
         .as_ref()
         .with_context(|| Reason::WrongMember.tag("a witness has no database: restore on another member"))?;
     let data = &database.data_dir;
-    let before = Some(with_suffix(data, BEFORE)).filter(|before| before.exists());
-    if let Some(kept) = beside_with(data, KEPT).into_iter().next().or(before) {
-        let kept = kept.display();
+    let before = Some(with_suffix(data, BEFORE_SUFFIX)).filter(|before| before.exists());
+    if let Some(retained) = siblings(data, RETAINED_SUFFIX).into_iter().next().or(before) {
+        let retained = retained.display();
         anyhow::bail!(
             Reason::OperationPending
-                .tag(format!("{kept} is kept from an earlier restore: confirm it with --done, or roll it back with --undo"))
+                .tag(format!("{retained} is kept from an earlier restore: confirm it with --done, or roll it back with --undo"))
         );
     }
-    if let Some(name) = database.server_settings.keys().find(|name| parts_data(name)) {
+    if let Some(name) = database.server_settings.keys().find(|name| relocates_data(name)) {
         anyhow::bail!(
             "{name} puts files outside of the data directory: restore with all members stopped (regent restore --in-place)"
         );
@@ -114,57 +109,53 @@ pub(crate) fn see_fit(config: &Config) -> anyhow::Result<()> {
 }
 
 /// `--done` and `--undo`.
-///
-/// # Errors
-/// There is nothing of that kind to do.
-pub(super) async fn end(config: &Config, wish: &TargetArgs) -> anyhow::Result<()> {
+pub(super) async fn confirm_or_undo(config: &Config, action: &TargetArgs) -> anyhow::Result<()> {
     let database = config.database.as_ref().context("a witness has no database")?;
     let data = &database.data_dir;
-    let (kept, gone) = (beside_with(data, KEPT), beside_with(data, GONE));
+    let (retained, trash) = (siblings(data, RETAINED_SUFFIX), siblings(data, TRASH_SUFFIX));
     ensure!(
-        !kept.is_empty() || (wish.done && !gone.is_empty()),
+        !retained.is_empty() || (action.done && !trash.is_empty()),
         Reason::NoRollbackData.tag("this member has no pre-restore data")
     );
-    if !wish.done {
-        ensure!(wish.undo, "pass --done or --undo");
-        kept.iter().try_for_each(|kept| crate::postgres_binaries::see_served(config, kept, data))?;
+    if !action.done {
+        ensure!(action.undo, "pass --done or --undo");
+        retained.iter().try_for_each(|retained| crate::postgres_binaries::check_can_serve(config, retained, data))?;
         println!("The pre-restore data replace the current data.");
         return Ok(());
     }
-    let counts = Agent::new(config.listen.host, config.listen.api)?.cluster().await?.life;
-    let here = fs::read_to_string(data.join(".regent-life")).ok().and_then(|text| text.trim().parse::<u64>().ok());
+    let current = Agent::new(config.listen.host, config.listen.api)?.cluster().await?.life;
+    let local = fs::read_to_string(data.join(".regent-life")).ok().and_then(|text| text.trim().parse::<u64>().ok());
     ensure!(
-        data.exists() && here.is_none_or(|life| life == counts),
+        data.exists() && local.is_none_or(|number| number == current),
         "the retained data are the cluster's current data, and are put back automatically: retry after that"
     );
-    for path in kept {
-        // At once: half a database is nothing to go back to.
-        let Some((of, life)) = path.file_name().and_then(|name| name.to_str()?.rsplit_once(KEPT)) else { continue };
-        let gone = path.with_file_name(format!("{of}{GONE}{life}"));
-        fs::rename(&path, &gone).with_context(|| format!("cannot rename {} to {}", path.display(), gone.display()))?;
+    for path in retained {
+        // Rename first: a half-deleted database must never be used for a rollback.
+        let Some((stem, number)) = path.file_name().and_then(|name| name.to_str()?.rsplit_once(RETAINED_SUFFIX)) else {
+            continue;
+        };
+        let trash = path.with_file_name(format!("{stem}{TRASH_SUFFIX}{number}"));
+        fs::rename(&path, &trash).with_context(|| format!("cannot rename {} to {}", path.display(), trash.display()))?;
     }
-    for path in beside_with(data, GONE) {
+    for path in siblings(data, TRASH_SUFFIX) {
         tokio::task::spawn_blocking(move || super::rollback::remove(&path)).await??;
     }
     println!("Deleted the replaced data. The live data are unchanged.");
     Ok(())
 }
 
-/// Removes what lies ready, and was not taken in.
-///
-/// # Errors
-/// It cannot be removed.
-pub(crate) async fn forget(config: &Config, me: MemberId) -> anyhow::Result<()> {
+/// Removes restored data that was never swapped in.
+pub(crate) async fn discard(config: &Config, me: MemberId) -> anyhow::Result<()> {
     let data = &config.database.as_ref().context("a witness has no database")?.data_dir;
-    let ready = &ready_place(data);
+    let ready = &ready_dir(data);
     if ready.exists() {
-        // What is removed in part must not be taken in.
+        // A partly deleted copy must not be swapped in.
         let mark = fs::create(with_suffix(ready, ".unfinished")).context("cannot mark the data for deletion")?;
         mark.sync_all()?;
     }
     let server = TemporaryServer::open(config, me, ready, "r").await?;
     clear(&server, ready).await?;
     server.close().await?;
-    sweep(ready, data);
+    remove_siblings(ready, data);
     Ok(())
 }

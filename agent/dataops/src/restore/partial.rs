@@ -21,7 +21,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::plan::RestorePlan;
 use super::temporary::with_restored;
-use crate::backup::base::make_pipe;
+use crate::backup::base::create_pipe;
 use crate::progress::ProgressReport;
 use crate::scratch;
 
@@ -41,62 +41,55 @@ pub(super) struct OnlyArgs {
     into_file: Option<PathBuf>,
 }
 
-/// A wish for one part.
-pub(super) struct Only {
+pub(super) struct PartialRequest {
     part: Part,
-    into: String,
+    target_name: String,
     hold_events: bool,
     file: Option<PathBuf>,
 }
 
-// === impl OnlyArgs ===
-
 impl OnlyArgs {
     /// `None`: the whole backup is wanted.
-    ///
-    /// # Errors
-    /// The name is none.
-    pub(super) fn read(&self, config: &Config, hold_events: bool) -> anyhow::Result<Option<Only>> {
+    pub(super) fn read(&self, config: &Config, hold_events: bool) -> anyhow::Result<Option<PartialRequest>> {
         let Some(only) = &self.only else { return Ok(None) };
         let part = Part::read(config.engine, only).map_err(anyhow::Error::msg).context("--only")?;
-        // In a file it has the name that it had: nothing is beside it there.
-        let usual = if self.into_file.is_some() { part.home().to_owned() } else { part.beside() };
-        let into = match self.name.as_ref().map(|name| (name, split_names(name))) {
-            None => usual,
+        // A file keeps the original name, because nothing there conflicts with it.
+        let default_name = if self.into_file.is_some() { part.namespace().to_owned() } else { part.default_target() };
+        let target_name = match self.name.as_ref().map(|name| (name, split_names(name))) {
+            None => default_name,
             Some((_, Some(names))) if names.len() == 1 => names.concat(),
             Some((name, _)) if !name.is_empty() && !name.contains(['\n', '`', '"']) => name.clone(),
             Some((name, _)) => bail!("--as: '{name}' is no name"),
         };
-        // PostgreSQL would shorten it without a word.
-        let fits = if config.engine == EngineKind::Postgres { into.len() <= 63 } else { into.chars().count() <= 64 };
-        ensure!(fits, "the name '{into}' is too long: choose another by --as");
-        ensure!(![&part.database, &into].iter().any(|name| *name == STAGING), "Regent needs the name {STAGING} for itself");
-        let is_system = config.engine != EngineKind::Postgres && SYSTEM_DATABASES.contains(&into.to_lowercase().as_str());
-        ensure!(!is_system || into == part.database, "--as: {into} is a system database: choose another name");
-        Ok(Some(Only { into, hold_events, file: self.into_file.clone(), part }))
+        // PostgreSQL would truncate it silently.
+        let fits =
+            if config.engine == EngineKind::Postgres { target_name.len() <= 63 } else { target_name.chars().count() <= 64 };
+        ensure!(fits, "the name '{target_name}' is too long: choose another by --as");
+        ensure!(
+            ![&part.database, &target_name].iter().any(|name| *name == STAGING),
+            "Regent needs the name {STAGING} for itself"
+        );
+        let is_system = config.engine != EngineKind::Postgres && SYSTEM_DATABASES.contains(&target_name.to_lowercase().as_str());
+        ensure!(!is_system || target_name == part.database, "--as: {target_name} is a system database: choose another name");
+        Ok(Some(PartialRequest { target_name, hold_events, file: self.into_file.clone(), part }))
     }
 }
 
-// === impl Only ===
-
-impl Only {
-    /// Restores it.
-    ///
-    /// # Errors
-    /// What stands against it, or failed. Nothing is left of it then.
+impl PartialRequest {
+    /// A failure leaves nothing behind.
     pub(super) async fn run(
         &self,
         config: &Config,
         me: MemberId,
-        choice: &RestorePlan,
-        made: &Secret,
+        plan: &RestorePlan,
+        password: &Secret,
         dry_run: bool,
     ) -> anyhow::Result<()> {
         let _claim = scratch::Claim::take(config, scratch::ONLY)?;
-        println!("  only     {}, {}", self.part, self.place());
+        println!("  only     {}, {}", self.part, self.destination());
         let report = match &self.file {
-            Some(file) => Box::pin(self.write_file((config, me), (choice, made), file, dry_run)).await?,
-            None => Box::pin(self.load((config, me), (choice, made), dry_run)).await?,
+            Some(file) => Box::pin(self.write_file((config, me), (plan, password), file, dry_run)).await?,
+            None => Box::pin(self.load((config, me), (plan, password), dry_run)).await?,
         };
         for (title, objects) in [
             ("Also restored", &report.also_restored),
@@ -114,21 +107,24 @@ impl Only {
                 if self.part.table.is_none() && config.engine != EngineKind::Postgres {
                     println!("WARNING: loading the file replaces tables of the same names. Load it into an empty database.");
                 }
-                if self.into == self.part.database && config.engine != EngineKind::Postgres {
-                    println!("WARNING: its triggers and events may write to {}. For a copy beside it, add --as NAME.", self.into);
+                if self.target_name == self.part.database && config.engine != EngineKind::Postgres {
+                    println!(
+                        "WARNING: its triggers and events may write to {}. For a copy beside it, add --as NAME.",
+                        self.target_name
+                    );
                 }
             }
-            (false, None) => println!("The copy equals the backup.\n{} is {}.", self.part, self.place()),
+            (false, None) => println!("The copy equals the backup.\n{} is {}.", self.part, self.destination()),
         }
         Ok(())
     }
 
-    fn place(&self) -> String {
+    fn destination(&self) -> String {
         match (&self.file, &self.part.table) {
             (Some(file), _) => format!("as SQL in {}", file.display()),
-            (None, None) => format!("in the cluster as database {}", self.into),
-            (None, Some(table)) if self.part.schema.is_empty() => format!("in the cluster as {}.{table}", self.into),
-            (None, Some(table)) => format!("in the cluster as {}.{table} of database {}", self.into, self.part.database),
+            (None, None) => format!("in the cluster as database {}", self.target_name),
+            (None, Some(table)) if self.part.schema.is_empty() => format!("in the cluster as {}.{table}", self.target_name),
+            (None, Some(table)) => format!("in the cluster as {}.{table} of database {}", self.target_name, self.part.database),
         }
     }
 
@@ -140,22 +136,22 @@ impl Only {
         file: &Path,
         dry_run: bool,
     ) -> anyhow::Result<Report> {
-        let is_free = || {
+        let check_absent = || {
             ensure!(!file.exists(), "{} already exists: choose another file", file.display());
             Ok(())
         };
-        is_free()?;
-        let (partial, cannot) =
+        check_absent()?;
+        let (partial, context) =
             (with_suffix(file, &format!(".partial-{}", std::process::id())), || format!("cannot write {}", file.display()));
-        let new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial).with_context(cannot)?;
+        let new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial).with_context(context)?;
         let (mut output, mut nowhere) = (tokio::fs::File::from_std(new), tokio::io::sink());
         let written = with_restored(member, scratch::ONLY, backup, async |server, _| {
             let script = if dry_run { Script(&mut nowhere) } else { Script(&mut output) };
             let report = self.copy(server, member.0, Destination::File(script)).await?;
-            output.flush().await.and(output.sync_all().await).with_context(cannot)?;
-            is_free()?;
+            output.flush().await.and(output.sync_all().await).with_context(context)?;
+            check_absent()?;
             if !dry_run {
-                fs::rename(&partial, file).with_context(cannot)?;
+                fs::rename(&partial, file).with_context(context)?;
             }
             Ok(report)
         })
@@ -170,15 +166,15 @@ impl Only {
         backup: (&RestorePlan, &Secret),
         dry_run: bool,
     ) -> anyhow::Result<Report> {
-        let epoch = see_primary(config).await?;
+        let epoch = check_is_primary(config).await?;
         let live = config.engine_config(me).map_err(anyhow::Error::msg)?.context("no database server")?;
-        engine_of(config.engine, live.clone())?.partial_restore().check_free(&self.part, &self.into).await?;
+        engine_of(config.engine, live.clone())?.partial_restore().check_free(&self.part, &self.target_name).await?;
         let mut source = None;
         let loaded = with_restored((config, me), scratch::ONLY, backup, async |server, _| {
             source = Some(server.shared_engine()).filter(|_| !dry_run);
             // A supervisor runs one job at a time.
             let loader = TemporaryServer::open(config, me, &with_suffix(&live.data_dir, ".into"), "i").await?;
-            make_pipe(&loader.run_dir().join(FIFO))?;
+            create_pipe(&loader.run_dir().join(FIFO))?;
             let primary = Primary { config: &live, loader: loader.host(), loader_dir: loader.run_dir(), dry_run };
             self.copy(server, config, Destination::Primary(primary)).await
         })
@@ -189,43 +185,42 @@ impl Only {
             eprintln!("Warning: the database {STAGING} may be left. The next `--only` removes it. {error}");
         }
         let report = loaded?;
-        let is_same = see_primary(config).await.is_ok_and(|now| now == epoch);
+        let is_same = check_is_primary(config).await.is_ok_and(|now| now == epoch);
         ensure!(
             is_same,
             "the primary changed during the restore, so {} may be incomplete: drop it, and retry on the new primary",
-            self.into
+            self.target_name
         );
         Ok(report)
     }
 
     async fn copy(&self, server: &TemporaryServer, config: &Config, to: Destination<'_>) -> anyhow::Result<Report> {
-        let (parts, teller) = (server.engine().partial_restore(), ProgressReport::new("copying and comparing"));
-        self.see_room_for(parts.find(&self.part).await?, config)?;
-        make_pipe(&server.run_dir().join(FIFO))?;
-        let report = parts.restore(server.host(), &self.part, &self.into, to, self.hold_events).await?;
-        teller.done("done");
+        let (parts, progress) = (server.engine().partial_restore(), ProgressReport::new("copying and comparing"));
+        self.check_space(parts.find(&self.part).await?, config)?;
+        create_pipe(&server.run_dir().join(FIFO))?;
+        let report = parts.restore(server.host(), &self.part, &self.target_name, to, self.hold_events).await?;
+        progress.done("done");
         Ok(report)
     }
 
-    /// The copy and its log come on the volume of a database that serves: as much must be left as it takes.
-    fn see_room_for(&self, size: u64, config: &Config) -> anyhow::Result<()> {
+    /// The copy and its WAL or binlog land on the live database's volume. The same amount again must stay free.
+    fn check_space(&self, size: u64, config: &Config) -> anyhow::Result<()> {
         let Some(database) = config.database.as_ref().filter(|_| self.file.is_none()) else { return Ok(()) };
         let volume = database.data_dir.parent().unwrap_or(&database.data_dir);
         let free = disk_reserve::free(volume).with_context(|| format!("cannot measure {}", volume.display()))?;
         let needed = size.saturating_mul(3);
-        let (place, free_mib, needed_mib) = (volume.display(), free >> 20, needed >> 20);
+        let (dir, free_mib, needed_mib) = (volume.display(), free >> 20, needed >> 20);
         ensure!(
             free >= needed,
-            Reason::NotEnoughSpace.tag(format!(
-                "{place} has {free_mib} MiB free, and {needed_mib} MiB are needed: export with --into-file instead"
-            ))
+            Reason::NotEnoughSpace
+                .tag(format!("{dir} has {free_mib} MiB free, and {needed_mib} MiB are needed: export with --into-file instead"))
         );
         Ok(())
     }
 }
 
-/// Writes happen on the primary alone, and only its own member is let in with all rights.
-async fn see_primary(config: &Config) -> anyhow::Result<Epoch> {
+/// Returns the epoch. Only the primary accepts writes, and only its own member can log in with full privileges.
+async fn check_is_primary(config: &Config) -> anyhow::Result<Epoch> {
     let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await;
     let view = view.context("the cluster is not running here: start it, or export as SQL with --into-file")?;
     let primary = view.members.iter().find(|member| Some(member.id) == view.primary);

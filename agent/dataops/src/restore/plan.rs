@@ -5,9 +5,9 @@ mod search;
 use std::fmt;
 
 use anyhow::bail;
-use regent_archive::catalogue::{Base, Twice};
+use regent_archive::catalogue::{AmbiguousTime, BaseBackup};
 use regent_archive::restore::estimate;
-use regent_archive::{Answer, Founding, Place, Plan, Store, Whose, Wish};
+use regent_archive::{BackupHistory, HistoryPlan, HistoryRecord, HistorySelector, Plan, RecoveryTarget, Repository};
 use regent_core::Reason;
 use regent_core::backup::Drill;
 use regent_node::config::Config;
@@ -15,33 +15,44 @@ pub(super) use search::{Request, Unrestorable};
 
 use crate::backup::parameters;
 
-/// What will be restored.
 pub(super) struct RestorePlan {
-    pub(super) place: Place,
-    pub(super) plan: Plan,
-    pub(super) base: Base,
-    /// PostgreSQL: what is written upon it gets a timeline above this one.
-    pub(super) above: u32,
-    pub(super) founding: Founding,
-    twice: Option<Twice>,
-    /// Why an intact repository would give another plan: skipped backups, or log that is out of reach.
+    pub(super) history: BackupHistory,
+    pub(super) recovery: Plan,
+    pub(super) base: BaseBackup,
+    /// PostgreSQL: the restored data gets a timeline above this one.
+    pub(super) above_timeline: u32,
+    pub(super) record: HistoryRecord,
+    ambiguity: Option<AmbiguousTime>,
+    /// How this plan falls short of one from an intact repository: skipped backups, or WAL or binlog after a gap.
     pub(super) shortfalls: Vec<String>,
     warnings: Vec<String>,
 }
 
-// === impl RestorePlan ===
-
 impl RestorePlan {
-    /// Asks the store what it has under the cluster's name, and opens a little of it: hours later is too late for a wrong key.
-    pub(super) async fn make(store: &Store, cluster: &str, whose: &Whose, request: &Request) -> anyhow::Result<Self> {
-        let search::Found { answer, place, shortfalls, elsewhere } =
-            Box::pin(search::search(store, cluster, whose, request)).await?;
-        let Answer { founding, found, twice, .. } = answer;
-        let (plan, base) = found?;
+    /// Searches the repository and tests the encryption key, so that a wrong key fails now rather than hours later.
+    pub(super) async fn create(
+        store: &Repository,
+        cluster: &str,
+        selector: &HistorySelector,
+        request: &Request,
+    ) -> anyhow::Result<Self> {
+        let search::SearchResult { candidate: answer, backups: history, shortfalls, other_damage } =
+            Box::pin(search::search(store, cluster, selector, request)).await?;
+        let HistoryPlan { founding: record, found, twice: ambiguity, .. } = answer;
+        let (recovery, base) = found?;
         if !store.can_restore() {
-            place.see_key(&plan).await?;
+            history.check_key(&recovery).await?;
         }
-        Ok(Self { place, plan, base, above: 0, founding, twice, shortfalls, warnings: Vec::from_iter(elsewhere) })
+        Ok(Self {
+            history,
+            recovery,
+            base,
+            above_timeline: 0,
+            record,
+            ambiguity,
+            shortfalls,
+            warnings: Vec::from_iter(other_damage),
+        })
     }
 
     /// Refuses a backup that this member's server cannot open, and notes what differs.
@@ -55,11 +66,11 @@ impl RestorePlan {
     /// For a dry run: fails if the last restore of this base backup failed with no more log than this one needs.
     pub(super) async fn check_last_failure(&self) -> anyhow::Result<()> {
         let applies =
-            |last: &Drill| !last.error.is_empty() && last.base == self.base.id.to_string() && last.log_bytes <= self.log();
+            |last: &Drill| !last.error.is_empty() && last.base == self.base.id.to_string() && last.log_bytes <= self.log_bytes();
         // A full disk says nothing about the backup, and the plan has just read damaged objects again.
         let is_outdated =
             |last: &Drill| [Reason::NotEnoughSpace, Reason::BackupDamaged].iter().any(|reason| reason.is_in(&last.error));
-        match self.place.last_drill().await?.filter(applies).filter(|last| !is_outdated(last)) {
+        match self.history.last_drill().await?.filter(applies).filter(|last| !is_outdated(last)) {
             Some(Drill { member, error, .. }) => {
                 bail!("the last restore of this backup failed on {member}: {error}; `regent restore --drill` tries it again")
             }
@@ -67,34 +78,34 @@ impl RestorePlan {
         }
     }
 
-    /// Bytes of the log that is applied.
-    pub(super) fn log(&self) -> u64 {
-        self.plan.pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum()
+    /// The size of the WAL or binlog to replay.
+    pub(super) fn log_bytes(&self) -> u64 {
+        self.recovery.pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum()
     }
 }
 
 impl fmt::Display for RestorePlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (manifest, founding, log) = (&self.base.manifest, &self.founding, self.log());
-        let wish = match &self.plan.wish {
-            Wish::Latest => {
-                let until = self.plan.pieces.last().map_or(manifest.at, |piece| piece.complete.max(manifest.at));
+        let (manifest, record, log) = (&self.base.manifest, &self.record, self.log_bytes());
+        let target = match &self.recovery.wish {
+            RecoveryTarget::Latest => {
+                let until = self.recovery.pieces.last().map_or(manifest.at, |piece| piece.complete.max(manifest.at));
                 format!("everything that was archived, up to {until}")
             }
-            Wish::At(at) => format!("what was committed up to {at}"),
-            Wish::Before(transaction) => format!("everything before {transaction}"),
+            RecoveryTarget::At(at) => format!("what was committed up to {at}"),
+            RecoveryTarget::Before(transaction) => format!("everything before {transaction}"),
         };
         let verified = if self.base.verified.is_some() { "verified" } else { "never verified" };
-        writeln!(f, "To be restored: {wish}")?;
-        writeln!(f, "  cluster  {} ({} {})", founding.cluster, manifest.engine, manifest.server_version)?;
-        writeln!(f, "  history  {}, since {}", founding.id, founding.at)?;
+        writeln!(f, "To be restored: {target}")?;
+        writeln!(f, "  cluster  {} ({} {})", record.cluster, manifest.engine, manifest.server_version)?;
+        writeln!(f, "  history  {}, since {}", record.id, record.at)?;
         writeln!(f, "  backup   {} of {}, {} MiB, {verified}", self.base.id, manifest.at, manifest.bytes >> 20)?;
         writeln!(f, "  log      {} MiB", log.div_ceil(1 << 20))?;
-        if let Some(twice) = &self.twice {
-            writeln!(f, "  CLOCKS   {twice}")?;
+        if let Some(ambiguity) = &self.ambiguity {
+            writeln!(f, "  CLOCKS   {ambiguity}")?;
         }
-        for words in self.shortfalls.iter().chain(&self.warnings) {
-            writeln!(f, "  WARNING  {words}")?;
+        for warning in self.shortfalls.iter().chain(&self.warnings) {
+            writeln!(f, "  WARNING  {warning}")?;
         }
         write!(f, "  takes    about {} s", estimate(manifest.bytes, log).as_secs())
     }

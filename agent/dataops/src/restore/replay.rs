@@ -6,45 +6,42 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
-use regent_archive::restore::judge;
+use regent_archive::restore::check_position;
 use regent_archive::{Log, Progress, replay as log_files};
 use regent_core::{EngineKind, Position};
 use regent_engine::temporary::Handover;
-use regent_engine::{EngineError, Fault, Renewal, Secret, Status, TemporaryOps};
+use regent_engine::{EngineError, Fault, PasswordReset, Secret, Status, TemporaryOps};
 use regent_node::server::temporary::TemporaryServer;
-use regent_supervisor::protocol::{Ask, Done};
+use regent_supervisor::protocol::{Rpc, RpcReply};
 use tokio::time::{Instant, sleep};
-use watch::{STANDS_STILL, Verdict, Watch};
+use watch::{ReplayMonitor, STALL_TIMEOUT, Verdict};
 
 use crate::progress::ProgressReport;
 
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(100);
-/// One look, or one order.
-const SHORT: Duration = Duration::from_secs(30);
-/// Becoming a primary: a checkpoint may be in it.
-const FINISH: Duration = Duration::from_secs(3600);
-/// The longest replay.
-const LONGEST: Duration = Duration::from_secs(30 * 24 * 3600);
-/// A server tells one after the other what it needs more of than it was given.
-const STARTS: usize = 8;
-/// For MySQL's family, after the quick settings of a replay: a transaction that counts as applied is on the disk.
-const SAFE: [&str; 2] = ["--sync-binlog=1", "--innodb-flush-log-at-trx-commit=1"];
-/// Where only the end counts, transactions that do not depend on each other need not wait for their turn: that is a third of the work.
-const ANY_ORDER: &str = "--replica-preserve-commit-order=OFF";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Promotion may include a checkpoint.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(3600);
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
+/// Each failed start reveals only one parameter that is too low for recovery.
+const MAX_STARTS: usize = 8;
+/// MySQL and MariaDB: overrides the fast replay settings, so that every applied transaction is durable.
+const DURABLE_ARGS: [&str; 2] = ["--sync-binlog=1", "--innodb-flush-log-at-trx-commit=1"];
+/// If only the final state matters, independent transactions may commit out of order. That saves a third of the work.
+const UNORDERED_COMMITS: &str = "--replica-preserve-commit-order=OFF";
 
-/// What becomes of data whose replay is interrupted.
+/// What happens after an interrupted replay.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Interrupted {
-    /// They are worth nothing, and it begins anew.
-    Anew,
-    /// It goes on from what the server says that it holds.
-    GoesOn,
+pub(super) enum OnInterrupt {
+    /// The data is discarded.
+    Restart,
+    /// The replay continues from the server's position.
+    Resume,
 }
 
 /// The outcome of a restore.
 pub(super) struct Restored {
-    pub(super) held: Position,
+    pub(super) position: Position,
     /// What the operator must know about the data.
     pub(super) notes: Vec<String>,
     pub(super) download: Duration,
@@ -54,72 +51,72 @@ impl Restored {
     /// Prints the notes, and returns the position.
     pub(super) fn report(self) -> Position {
         self.notes.iter().for_each(|note| println!("Note: {note}"));
-        self.held
+        self.position
     }
 }
 
-/// Starts the server on a base that holds `base` and beside which `log` lies, and returns when it holds all of that, is stopped, has the
-/// present passwords, and knows nothing of an older life. `above`: PostgreSQL writes on a timeline above this one.
+/// Replays `log` on data at position `base`, and stops the server. The data then has the current passwords and no state of its
+/// previous incarnation. PostgreSQL continues on a timeline above `above_timeline`.
 ///
 /// # Errors
-/// What is missing. The data are worth nothing then.
+/// The replay failed or missed the target. The data is then unusable.
 pub(super) async fn run(
     server: &TemporaryServer,
     base: &Position,
     log: &Log,
-    (made, above): (&Secret, u32),
-    (interrupted, handover): (Interrupted, &Handover),
+    (password, above_timeline): (&Secret, u32),
+    (mode, handover): (OnInterrupt, &Handover),
 ) -> anyhow::Result<Restored> {
-    let reaches = &log.reaches;
-    let Some(alone) = server.engine().alone() else { bail!("restores of {} are not supported yet", server.engine().kind()) };
+    let target = &log.reaches;
+    let Some(ops) = server.engine().alone() else { bail!("restores of {} are not supported yet", server.engine().kind()) };
     if log.is_coarse {
         eprintln!("Warning: no commit times were recorded around the target. MariaDB's own timestamps decide, in whole seconds.");
     }
-    let held = if log.files.is_empty() && !matches!(reaches, Position::Postgres(_)) {
-        // The base alone is what was wished for: its server only takes the passwords.
-        start_server(server, server.engine().renew(made), interrupted).await?.position
+    let position = if log.files.is_empty() && !matches!(target, Position::Postgres(_)) {
+        // Nothing to replay: the server starts only to set the passwords.
+        start_server(server, server.engine().renew(password), mode).await?.position
     } else {
-        to_the_end(server, alone, (base, reaches), made, interrupted).await?
+        replay_to_target(server, ops, (base, target), password, mode).await?
     };
-    judge(reaches, &held).map_err(|missing| anyhow!("the restore failed: {missing}"))?;
-    let mut all = reaches.clone();
-    if let Position::Postgres(wal) = &mut all {
-        wal.timeline = wal.timeline.max(above);
+    check_position(target, &position).map_err(|missing| anyhow!("the restore failed: {missing}"))?;
+    let mut end = target.clone();
+    if let Position::Postgres(wal) = &mut end {
+        wal.timeline = wal.timeline.max(above_timeline);
     }
-    alone.finish(server.host(), &all, FINISH).await?;
-    let notes = alone.hand_over(handover, FINISH).await?;
+    ops.finish(server.host(), &end, FINISH_TIMEOUT).await?;
+    let notes = ops.hand_over(handover, FINISH_TIMEOUT).await?;
     server.stop().await?;
-    Ok(Restored { held, notes, download: Duration::ZERO })
+    Ok(Restored { position, notes, download: Duration::ZERO })
 }
 
-async fn to_the_end(
+async fn replay_to_target(
     server: &TemporaryServer,
-    alone: &dyn TemporaryOps,
-    way: (&Position, &Position),
-    made: &Secret,
-    interrupted: Interrupted,
+    ops: &dyn TemporaryOps,
+    range: (&Position, &Position),
+    password: &Secret,
+    mode: OnInterrupt,
 ) -> anyhow::Result<Position> {
     let mut attempt = 0;
     loop {
         attempt += 1;
         server.engine().prepare_start(server.host()).await?;
-        let Renewal { start, after } = server.engine().renew(made);
-        let given = start.clone();
-        let mut start = alone.replay(start, way.1);
-        match (interrupted, server.engine().kind()) {
-            (Interrupted::GoesOn, EngineKind::Mysql | EngineKind::Mariadb) => start.args.extend(SAFE.map(str::to_owned)),
-            (Interrupted::Anew, EngineKind::Mysql) => start.args.push(ANY_ORDER.to_owned()),
+        let PasswordReset { start, after } = server.engine().renew(password);
+        let previous = start.clone();
+        let mut start = ops.replay(start, range.1);
+        match (mode, server.engine().kind()) {
+            (OnInterrupt::Resume, EngineKind::Mysql | EngineKind::Mariadb) => start.args.extend(DURABLE_ARGS.map(str::to_owned)),
+            (OnInterrupt::Restart, EngineKind::Mysql) => start.args.push(UNORDERED_COMMITS.to_owned()),
             _ => {}
         }
-        let started = start_server(server, Renewal { start, after }, interrupted).await;
-        let ended = match started {
-            Ok(_) => watch(server, alone, way).await,
+        let started = start_server(server, PasswordReset { start, after }, mode).await;
+        let result = match started {
+            Ok(_) => watch(server, ops, range).await,
             Err(error) => Err(error),
         };
-        match ended {
-            Ok(held) => return Ok(held),
-            // What it said at its end, or while it stood, is in its next start.
-            Err(error) if attempt < STARTS && server.engine().renew(made).start != given => {
+        match result {
+            Ok(position) => return Ok(position),
+            // The next start has the parameters that the server demanded when it exited or paused.
+            Err(error) if attempt < MAX_STARTS && server.engine().renew(password).start != previous => {
                 tracing::info!(%error, "Restarting the temporary server with the parameters that recovery requires");
                 server.stop().await?;
             }
@@ -130,12 +127,12 @@ async fn to_the_end(
 
 /// A streamed backup of a MariaDB replica may hold transactions that parallel appliers had prepared (MDEV-36025). The server then
 /// refuses to start. They lie after the backup's position, so they are rolled back. Users' XA transactions stay.
-async fn start_server(server: &TemporaryServer, renewal: Renewal, interrupted: Interrupted) -> Result<Status, EngineError> {
+async fn start_server(server: &TemporaryServer, renewal: PasswordReset, mode: OnInterrupt) -> Result<Status, EngineError> {
     const OPTION: &str = "--tc-heuristic-recover";
     let started = server.start_renewed(renewal.clone()).await;
     if started.is_err()
-        && (interrupted, server.engine().kind()) == (Interrupted::Anew, EngineKind::Mariadb)
-        && let Ok(Done::Hello(hello)) = server.host().ask(Ask::hello(), SHORT).await
+        && (mode, server.engine().kind()) == (OnInterrupt::Restart, EngineKind::Mariadb)
+        && let Ok(RpcReply::Hello(hello)) = server.host().ask(Rpc::hello(), REQUEST_TIMEOUT).await
         && hello.last_exit.is_some_and(|exit| exit.tail.contains(OPTION))
     {
         eprintln!("Rolling back transactions that the replica had not committed at the end of the backup.");
@@ -150,45 +147,45 @@ async fn start_server(server: &TemporaryServer, renewal: Renewal, interrupted: I
 /// Waits until the server has applied everything.
 async fn watch(
     server: &TemporaryServer,
-    alone: &dyn TemporaryOps,
+    ops: &dyn TemporaryOps,
     (from, to): (&Position, &Position),
 ) -> Result<Position, EngineError> {
-    let teller = ProgressReport::new("applying the log");
+    let progress = ProgressReport::new("applying the log");
     let total = to.amount().saturating_sub(from.amount());
-    let (mut watch, began, mut begun) = (Watch::default(), Instant::now(), false);
-    let mut begins = pin!(alone.begin(LONGEST));
+    let (mut watch, started, mut is_fed) = (ReplayMonitor::default(), Instant::now(), false);
+    let mut feed = pin!(ops.begin(REPLAY_TIMEOUT));
     loop {
-        let now = alone.replayed(server.host(), SHORT).await?;
-        match watch.see(&now, to, begun, began.elapsed()) {
-            Verdict::GoesOn => {}
+        let now = ops.replayed(server.host(), REQUEST_TIMEOUT).await?;
+        match watch.observe(&now, to, is_fed, started.elapsed()) {
+            Verdict::Running => {}
             Verdict::Ended => {
-                teller.done(&format!("up to {}", now.position));
+                progress.done(&format!("up to {}", now.position));
                 return Ok(now.position);
             }
-            Verdict::StandsStill => {
-                let detail = format!("the server has made no progress for {} min", STANDS_STILL.as_secs() / 60);
+            Verdict::Stalled => {
+                let detail = format!("the server has made no progress for {} min", STALL_TIMEOUT.as_secs() / 60);
                 return Err(EngineError::new("replay the log", Fault::Timeout, detail));
             }
         }
-        teller.tell_amount(Progress { done: now.position.amount().saturating_sub(from.amount()), total }, to);
-        server.still_runs()?;
+        progress.update_replay(Progress { done: now.position.amount().saturating_sub(from.amount()), total }, to);
+        server.check_running()?;
         tokio::select! {
-            done = &mut begins, if !begun => {
+            done = &mut feed, if !is_fed => {
                 done?;
-                begun = true;
+                is_fed = true;
             }
-            () = sleep(LOOK) => {}
+            () = sleep(POLL_INTERVAL) => {}
         }
     }
 }
 
 /// Moves the files of `log` into `data`. Returns what the log says about the handover.
-pub(super) async fn lay(log: &Log, data: &std::path::Path) -> anyhow::Result<Handover> {
+pub(super) async fn install_log(log: &Log, data: &std::path::Path) -> anyhow::Result<Handover> {
     let (data, log) = (data.to_owned(), log.clone());
-    let laid = tokio::task::spawn_blocking(move || {
-        log_files::forget_owner(&data)?;
+    let installed = tokio::task::spawn_blocking(move || {
+        log_files::remove_identity(&data)?;
         let handover = log_files::prepare(&log, &data)?;
-        log_files::give(&data).map(|()| handover)
+        log_files::inherit_owner(&data).map(|()| handover)
     });
-    Ok(laid.await??)
+    Ok(installed.await??)
 }

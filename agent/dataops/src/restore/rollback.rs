@@ -1,22 +1,22 @@
 //! Keeps the pre-restore data of an in-place restore until the user confirms the restore.
 //!
 //! ```text
-//!   <data>, <directory>  ── set ──►  <data>.before, <directory>.before  ── done ──► removed
-//!                        ◄─ undo ──
+//!   <data>, <directory>  ── set aside ──►  <data>.before, <directory>.before  ── done ──► removed
+//!                        ◄──── undo ─────
 //! ```
 //!
 //! The restore bootstraps a new cluster, and no member may belong to both the old and the new one. All agents are therefore
 //! stopped first, and each member sets its old directories aside.
 
-mod homes;
+mod external_dirs;
 mod witness;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use external_dirs::ExternalDirs;
 use futures_util::future::join_all;
-use homes::Homes;
 use regent_archive::Agent;
 use regent_core::{MemberId, Reason};
 use regent_node::config::Config;
@@ -29,64 +29,63 @@ use tokio::time::timeout;
 use super::TargetArgs;
 use super::history::cluster_id;
 
-/// What is kept, beside each of the two.
-pub(super) const BEFORE: &str = ".before";
-/// An agent that runs takes a connection within this.
-const ANSWERS: Duration = Duration::from_secs(2);
+/// Appended to the retained data directory and agent directory.
+pub(super) const BEFORE_SUFFIX: &str = ".before";
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The two directories that make a member.
+/// A member's data directory and agent directory, which are retained and rolled back together.
 #[derive(Debug)]
 pub(crate) struct RollbackData {
     data: PathBuf,
-    directory: PathBuf,
-    homes: Homes,
+    agent_dir: PathBuf,
+    external: ExternalDirs,
 }
 
 /// `--follow`, `--done`, `--undo`.
 ///
 /// # Errors
-/// Regent runs here, or there is nothing of that kind to do.
-pub(super) async fn run(config: &Config, me: MemberId, wish: &TargetArgs) -> anyhow::Result<()> {
-    if wish.done {
+/// Regent runs on this member, or the action does not apply.
+pub(super) async fn run(config: &Config, me: MemberId, action: &TargetArgs) -> anyhow::Result<()> {
+    if action.done {
         ensure_all_followed(config).await?;
     }
     if config.witness {
-        return witness::run(config, wish).await;
+        return witness::run(config, action).await;
     }
-    let aside = RollbackData::paths(config)?;
-    if wish.done {
-        aside.remove()?;
+    let rollback = RollbackData::paths(config)?;
+    if action.done {
+        rollback.remove()?;
         println!("Deleted the data retained for rollback.");
         return Ok(());
     }
-    if wish.undo {
-        see_all_stopped(config).await?;
+    if action.undo {
+        check_all_stopped(config).await?;
     }
-    // Whoever has the supervisor's lock is alone with these directories.
-    let alone = TemporaryServer::open(config, me, &aside.data, "a")
+    // The supervisor's lock gives exclusive access to these directories.
+    let lock = TemporaryServer::open(config, me, &rollback.data, "a")
         .await
         .with_context(|| Reason::StillRunning.tag("stop Regent on this member first"))?;
-    if wish.undo {
-        aside.put_back()?;
+    if action.undo {
+        rollback.roll_back()?;
         println!("This member is rolled back. Do the same on the others before you start any.");
     } else {
-        RollbackData::of(config)?.set()?;
+        RollbackData::of(config)?.set_aside()?;
         println!(
             "Start Regent on this member: it clones the new database. Its previous data are kept in {}.",
-            aside.kept()[0].display()
+            rollback.retained()[0].display()
         );
     }
-    Ok(alone.close().await?)
+    Ok(lock.close().await?)
 }
 
 /// A member that missed `--follow` keeps the new cluster from starting, and may serve the old data instead.
 async fn ensure_all_followed(config: &Config) -> anyhow::Result<()> {
-    let Some(old) = &cluster_id(&with_suffix(&config.directory, BEFORE)) else { return Ok(()) };
-    let asked = config.members.iter().map(|member| async move {
+    let Some(old) = &cluster_id(&with_suffix(&config.directory, BEFORE_SUFFIX)) else { return Ok(()) };
+    let probes = config.members.iter().map(|member| async move {
         let view = Agent::at(&member.api).ok()?.cluster().await.ok()?;
         (view.cluster_id == *old).then_some(member.name.as_str())
     });
-    let stale: Vec<&str> = join_all(asked).await.into_iter().flatten().collect();
+    let stale: Vec<&str> = join_all(probes).await.into_iter().flatten().collect();
     ensure!(
         stale.is_empty() || cluster_id(&config.directory).as_ref() == Some(old),
         Reason::StillRunning
@@ -96,18 +95,18 @@ async fn ensure_all_followed(config: &Config) -> anyhow::Result<()> {
 }
 
 /// Fails while an agent of another member runs: it may serve the database that is to be replaced.
-pub(crate) async fn see_all_stopped(config: &Config) -> anyhow::Result<()> {
+pub(crate) async fn check_all_stopped(config: &Config) -> anyhow::Result<()> {
     let others = config.members.iter().filter(|member| Some(member.id) != config.member.id);
-    see_stopped(others.map(|member| (member.name.as_str(), member.api.as_str()))).await
+    check_stopped(others.map(|member| (member.name.as_str(), member.api.as_str()))).await
 }
 
-/// The same of members by their names and the addresses of their API.
-pub(crate) async fn see_stopped(others: impl Iterator<Item = (&str, &str)>) -> anyhow::Result<()> {
-    let asked = others.map(|(name, api)| async move {
-        let answers = timeout(ANSWERS, TcpStream::connect(api)).await.is_ok_and(|connected| connected.is_ok());
-        answers.then_some(name)
+/// The same for members given as (name, API address).
+pub(crate) async fn check_stopped(others: impl Iterator<Item = (&str, &str)>) -> anyhow::Result<()> {
+    let probes = others.map(|(name, api)| async move {
+        let is_up = timeout(CONNECT_TIMEOUT, TcpStream::connect(api)).await.is_ok_and(|connected| connected.is_ok());
+        is_up.then_some(name)
     });
-    let running: Vec<&str> = join_all(asked).await.into_iter().flatten().collect();
+    let running: Vec<&str> = join_all(probes).await.into_iter().flatten().collect();
     ensure!(
         running.is_empty(),
         Reason::StillRunning.tag(format!("Regent still runs on {}: stop it on all members first", running.join(", ")))
@@ -115,72 +114,67 @@ pub(crate) async fn see_stopped(others: impl Iterator<Item = (&str, &str)>) -> a
     Ok(())
 }
 
-// === impl RollbackData ===
-
 impl RollbackData {
     fn paths(config: &Config) -> anyhow::Result<Self> {
         let database = config
             .database
             .as_ref()
             .with_context(|| Reason::WrongMember.tag("a witness has no database: run this on a database member"))?;
-        Ok(Self { data: database.data_dir.clone(), directory: config.directory.clone(), homes: Homes::of(config)? })
+        Ok(Self { data: database.data_dir.clone(), agent_dir: config.directory.clone(), external: ExternalDirs::of(config)? })
     }
 
-    /// What would be set aside.
-    ///
-    /// # Errors
-    /// Something is kept from an earlier restore.
+    /// Fails if rollback data from an earlier restore exists.
     pub(crate) fn of(config: &Config) -> anyhow::Result<Self> {
-        let aside = Self::paths(config)?;
-        // One that was interrupted goes on.
-        let begun = aside.unfinished().exists();
-        if let Some(kept) = aside.kept().into_iter().find(|kept| !begun && kept.exists()) {
-            bail!(earlier_restore(&kept));
+        let rollback = Self::paths(config)?;
+        // An interrupted restore may resume.
+        let resumes = rollback.unfinished().exists();
+        if let Some(retained) = rollback.retained().into_iter().find(|retained| !resumes && retained.exists()) {
+            bail!(pending_restore_error(&retained));
         }
-        Ok(aside)
+        Ok(rollback)
     }
 
     fn unfinished(&self) -> PathBuf {
         with_suffix(&self.data, ".unfinished")
     }
 
-    fn kept(&self) -> [PathBuf; 2] {
-        [&self.data, &self.directory].map(|path| with_suffix(path, BEFORE))
+    fn retained(&self) -> [PathBuf; 2] {
+        [&self.data, &self.agent_dir].map(|path| with_suffix(path, BEFORE_SUFFIX))
     }
 
-    /// What is being removed.
-    fn gone(&self) -> [PathBuf; 2] {
-        [&self.data, &self.directory].map(|path| with_suffix(path, ".before-gone"))
+    /// The directories' names while they are being deleted.
+    fn trash(&self) -> [PathBuf; 2] {
+        [&self.data, &self.agent_dir].map(|path| with_suffix(path, ".before-gone"))
     }
 
-    /// The directory of the agent goes first: without it nobody takes this member for one of the old cluster.
-    pub(crate) fn set(&self) -> anyhow::Result<()> {
-        let [data, directory] = self.kept();
-        for (from, to) in [(&self.directory, &directory), (&self.data, &data)] {
+    /// Moves the agent directory first: without it, this member no longer belongs to the old cluster.
+    pub(crate) fn set_aside(&self) -> anyhow::Result<()> {
+        let [data, directory] = self.retained();
+        for (from, to) in [(&self.agent_dir, &directory), (&self.data, &data)] {
             if to.exists() {
                 continue;
             }
             if let Err(error) = rename(from, to) {
-                rename(&directory, &self.directory)?;
+                rename(&directory, &self.agent_dir)?;
                 return Err(error);
             }
         }
-        self.homes.set_aside()
+        self.external.set_aside()
     }
 
-    /// What was restored goes, and what was before comes back.
-    pub(crate) fn put_back(&self) -> anyhow::Result<()> {
-        let kept = self.kept();
+    /// Deletes the restored data, and moves the pre-restore data back.
+    pub(crate) fn roll_back(&self) -> anyhow::Result<()> {
+        let retained = self.retained();
         ensure!(
-            !self.gone().iter().any(|gone| gone.exists()),
+            !self.trash().iter().any(|trash| trash.exists()),
             Reason::OperationPending.tag("--done has begun to delete the pre-restore data: repeat --done")
         );
-        ensure!(kept.iter().any(|kept| kept.exists()), Reason::NoRollbackData.tag("there are no pre-restore data"));
-        self.homes.put_back()?;
-        for (kept, path) in kept.iter().zip([&self.data, &self.directory]) {
-            if kept.exists() {
+        ensure!(retained.iter().any(|retained| retained.exists()), Reason::NoRollbackData.tag("there are no pre-restore data"));
+        self.external.roll_back()?;
+        for (retained, path) in retained.iter().zip([&self.data, &self.agent_dir]) {
+            if retained.exists() {
                 remove(path)?;
-                rename(kept, path)?;
+                rename(retained, path)?;
             }
         }
         match fs::remove_file(self.unfinished()) {
@@ -190,8 +184,11 @@ impl RollbackData {
     }
 
     fn remove(&self) -> anyhow::Result<()> {
-        let (kept, gone) = (self.kept(), self.gone());
-        ensure!(kept.iter().chain(&gone).any(|path| path.exists()), Reason::NoRollbackData.tag("there are no pre-restore data"));
+        let (retained, trash) = (self.retained(), self.trash());
+        ensure!(
+            retained.iter().chain(&trash).any(|path| path.exists()),
+            Reason::NoRollbackData.tag("there are no pre-restore data")
+        );
         ensure!(
             self.data.exists(),
             Reason::OperationPending.tag(format!(
@@ -203,22 +200,22 @@ impl RollbackData {
             !self.unfinished().exists(),
             Reason::OperationPending.tag("the restore was interrupted: repeat it, or roll back with --undo")
         );
-        // At once: half a database is nothing to go back to.
-        for (kept, gone) in kept.iter().zip(&gone).filter(|(kept, _)| kept.exists()) {
-            remove(gone)?;
-            rename(kept, gone)?;
+        // Rename first: a half-deleted database must never be used for a rollback.
+        for (retained, trash) in retained.iter().zip(&trash).filter(|(retained, _)| retained.exists()) {
+            remove(trash)?;
+            rename(retained, trash)?;
         }
-        self.homes.remove_kept()?;
-        gone.iter().try_for_each(|gone| remove(gone))
+        self.external.remove_retained()?;
+        trash.iter().try_for_each(|trash| remove(trash))
     }
 }
 
-fn earlier_restore(kept: &Path) -> String {
+fn pending_restore_error(retained: &Path) -> String {
     let remedy = "confirm it with --done, or roll it back with --undo";
-    Reason::OperationPending.tag(format!("{} is kept from an earlier restore: {remedy}", kept.display()))
+    Reason::OperationPending.tag(format!("{} is kept from an earlier restore: {remedy}", retained.display()))
 }
 
-/// Done, too, where there is none.
+/// Succeeds if `from` does not exist.
 fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
     match fs::rename(from, to) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -242,30 +239,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_member_had_comes_back_whole_or_goes_when_somebody_says_so() {
+    fn retained_data_is_rolled_back_or_deleted_on_confirmation() {
         let dir = tempfile::tempdir().expect("a directory");
-        let aside = RollbackData { data: dir.path().join("data"), directory: dir.path().join("agent"), homes: Homes::default() };
-        let make = |text: &str| {
-            for path in [&aside.data, &aside.directory] {
+        let rollback = RollbackData {
+            data: dir.path().join("data"),
+            agent_dir: dir.path().join("agent"),
+            external: ExternalDirs::default(),
+        };
+        let create = |text: &str| {
+            for path in [&rollback.data, &rollback.agent_dir] {
                 fs::create_dir_all(path).expect("made");
                 fs::write(path.join("file"), text).expect("written");
             }
         };
-        let holds = || [&aside.data, &aside.directory].map(|path| fs::read_to_string(path.join("file")).ok());
-        assert!(aside.put_back().is_err() && aside.remove().is_err(), "there is nothing");
-        make("old");
-        aside.set().expect("set aside");
-        assert_eq!(holds(), [None, None]);
-        make("restored");
-        aside.put_back().expect("put back");
-        assert_eq!(holds(), [Some("old".to_owned()), Some("old".to_owned())]);
-        aside.set().expect("set aside again");
-        make("restored");
-        fs::write(aside.unfinished(), "").expect("a mark");
-        assert!(aside.remove().is_err(), "half a restore is no reason to let the whole data go");
-        fs::remove_file(aside.unfinished()).expect("finished");
-        aside.remove().expect("let go");
-        assert_eq!(holds(), [Some("restored".to_owned()), Some("restored".to_owned())]);
-        assert!(aside.kept().iter().all(|kept| !kept.exists()));
+        let contents = || [&rollback.data, &rollback.agent_dir].map(|path| fs::read_to_string(path.join("file")).ok());
+        assert!(rollback.roll_back().is_err() && rollback.remove().is_err(), "there is nothing");
+        create("old");
+        rollback.set_aside().expect("set aside");
+        assert_eq!(contents(), [None, None]);
+        create("restored");
+        rollback.roll_back().expect("put back");
+        assert_eq!(contents(), [Some("old".to_owned()), Some("old".to_owned())]);
+        rollback.set_aside().expect("set aside again");
+        create("restored");
+        fs::write(rollback.unfinished(), "").expect("a mark");
+        assert!(rollback.remove().is_err(), "half a restore is no reason to let the whole data go");
+        fs::remove_file(rollback.unfinished()).expect("finished");
+        rollback.remove().expect("let go");
+        assert_eq!(contents(), [Some("restored".to_owned()), Some("restored".to_owned())]);
+        assert!(rollback.retained().iter().all(|retained| !retained.exists()));
     }
 }

@@ -6,8 +6,8 @@
 //!
 //! An interrupted bootstrap resumes, because the volume belongs to this cluster alone.
 
+mod agent_dir;
 mod journal;
-mod renew;
 mod space_check;
 
 use std::path::{Path, PathBuf};
@@ -17,49 +17,48 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use jiff::SignedDuration;
 use journal::SnapshotJournal;
-use regent_archive::catalogue::Base;
-use regent_archive::restore::judge;
-use regent_archive::{BaseId, Manifest, Place, Store, replay as log_files};
+use regent_archive::catalogue::BaseBackup;
+use regent_archive::restore::check_position;
+use regent_archive::{BackupHistory, BaseId, Manifest, Repository, replay as log_files};
 use regent_core::{EngineKind, MemberId, Position, Reason};
 use regent_engine::temporary::Handover;
-use regent_engine::{EngineError, Fault, Renewal, Secret, TemporaryOps};
-use regent_kube::Happening;
+use regent_engine::{EngineError, Fault, PasswordReset, Secret, TemporaryOps};
+use regent_kube::PodEvent;
 use regent_node::config::Config;
-use regent_node::config::source::Source;
+use regent_node::config::source::ConfigSource;
 use regent_node::server::temporary::TemporaryServer;
 use regent_node::state::snapshot_marks;
 use regent_node::state::snapshot_marks::Mark;
 use regent_node::{clock, pod};
-use regent_supervisor::protocol::{Ask, Job};
+use regent_supervisor::protocol::{Job, Rpc};
 use regent_sys::file::with_suffix;
 use tokio::time::{sleep, timeout};
 
-use super::replay::{self, Interrupted, Restored};
+use super::replay::{self, OnInterrupt, Restored};
 use super::rollback::remove;
 use super::target::check_version;
-use super::{TargetArgs, made};
+use super::{TargetArgs, app_password};
 use crate::command::{StoreArgs, block_on};
-use crate::free_space::{SpaceBudget, size_of};
+use crate::free_space::{SpaceBudget, copy_size};
 use crate::progress::ProgressReport;
-use crate::server_cache::{Replay, modest};
+use crate::server_cache::{Replay, with_small_cache};
 
-const SHORT: Duration = Duration::from_secs(60);
-/// Reading everything, or a promotion.
-const LONG: Duration = Duration::from_secs(12 * 3600);
-/// Between two looks at a server that starts.
-const LOOK: Duration = Duration::from_millis(100);
-/// Between two questions whether it ever will.
-const ASSIST: Duration = Duration::from_secs(2);
-/// A server tells one after the other what it needs more of than it was given.
-const STARTS: usize = 8;
-/// A copy may hold what was committed so long after its last mark: [`snapshot_marks::judge`] allows for a busy disk.
-const MARKED: SignedDuration = SignedDuration::from_secs(15);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
+/// For reading all tables, or a promotion.
+const LONG_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Between two checks whether a starting server is stuck in recovery.
+const STUCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Each failed start reveals only one parameter that is too low for recovery.
+const MAX_STARTS: usize = 8;
+/// A snapshot may hold commits up to this long after its last marker: [`snapshot_marks::verify`] allows for a busy disk.
+const MARKER_SLACK: SignedDuration = SignedDuration::from_secs(15);
 
 // Arguments of `regent volume`.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    source: Source,
+    source: ConfigSource,
     /// Use the snapshot with this ID.
     id: String,
     /// Bootstrap this pod's cluster from the volume, once, before the agent starts. By default the snapshot is only verified.
@@ -90,50 +89,49 @@ pub struct Args {
     store: StoreArgs,
 }
 
-/// `regent volume`.
 pub fn run(args: &Args) -> anyhow::Result<()> {
-    if let Some((folder, data)) = args.renews.as_ref().zip(args.data.as_ref()) {
-        return renew::renew(folder, data, &args.id);
+    if let Some((dir, data)) = args.renews.as_ref().zip(args.data.as_ref()) {
+        return agent_dir::reset(dir, data, &args.id);
     }
     block_on(async {
         if !args.founds {
-            return try_out(args).await;
+            return verify(args).await;
         }
-        let founded = found(args).await.and_then(|()| pod::hand_over());
-        if let Err(error) = &founded {
-            pod::tell_people(Happening::warning("RestoreFailed", "Restore", format!("{error:#}"))).await;
+        let result = bootstrap(args).await.and_then(|()| pod::share_state_dir());
+        if let Err(error) = &result {
+            pod::record_event(PodEvent::warning("RestoreFailed", "Restore", format!("{error:#}"))).await;
         }
-        founded
+        result
     })
 }
 
-/// Changes the volume: it is a copy for this alone.
-async fn try_out(args: &Args) -> anyhow::Result<()> {
-    let config = modest(&args.source.load()?);
-    let (data, me) = place(&config)?;
-    let mark = snapshot_marks::judge(data, &args.id)?;
+/// Modifies the volume, which is a disposable copy.
+async fn verify(args: &Args) -> anyhow::Result<()> {
+    let config = with_small_cache(&args.source.load()?);
+    let (data, me) = data_dir_and_id(&config)?;
+    let mark = snapshot_marks::verify(data, &args.id)?;
     let server = TemporaryServer::open(&config, me, data, "v").await.context("cannot start a server on the copy")?;
-    let copy = Running::start(&server, &made(&config, me)?).await?;
-    copy.see_whole(&mark)?;
-    let tables = copy.alone.read_all(LONG).await.context("the copy cannot be read")?;
-    copy.alone.try_out(LONG).await.context("the copy cannot be written to")?;
-    let held = copy.held;
+    let copy = SnapshotServer::start(&server, &app_password(&config, me)?).await?;
+    copy.check_complete(&mark)?;
+    let tables = copy.ops.read_all(LONG_TIMEOUT).await.context("the copy cannot be read")?;
+    copy.ops.try_out(LONG_TIMEOUT).await.context("the copy cannot be written to")?;
+    let position = copy.position;
     server.close().await?;
-    println!("Verified: {tables} tables were read, and the copy was promoted and written to. Its position was {held}.");
+    println!("Verified: {tables} tables were read, and the copy was promoted and written to. Its position was {position}.");
     Ok(())
 }
 
-async fn found(args: &Args) -> anyhow::Result<()> {
+async fn bootstrap(args: &Args) -> anyhow::Result<()> {
     if !pod::is_first_pod()? {
         println!("This member clones the data from the first member.");
         return Ok(());
     }
-    let config = modest(&args.source.load()?);
-    let (data, me) = place(&config)?;
-    if !snapshot_marks::is_of(data, &args.id) {
-        // Looked at without a claim: the right volume must be able to found it still.
+    let config = with_small_cache(&args.source.load()?);
+    let (data, me) = data_dir_and_id(&config)?;
+    if !snapshot_marks::is_from_snapshot(data, &args.id) {
+        // Do not claim the bootstrap record here: the correct volume must still be able to bootstrap.
         ensure!(
-            pod::is_member()? || pod::is_founded().await?,
+            pod::is_member()? || pod::is_bootstrapped().await?,
             "this pod's volume was not created from the snapshot {}: delete its claim, and recreate it from that VolumeSnapshot",
             args.id
         );
@@ -144,13 +142,13 @@ async fn found(args: &Args) -> anyhow::Result<()> {
         !pod::is_member()?,
         "the agent's directory on this volume still belongs to the snapshot's source cluster: it was not reset"
     );
-    let Some(begun) = SnapshotJournal::with(data, &config.directory, &args.id)? else {
+    let Some(journal) = SnapshotJournal::open(data, &config.directory, &args.id)? else {
         println!("The cluster is already bootstrapped from the snapshot.");
-        return snapshot_marks::end(data);
+        return snapshot_marks::remove(data);
     };
-    // The record outlives a database of this name and its volumes: the snapshot's data must still be there when it is cleared.
+    // The bootstrap record outlives an earlier cluster of this name. The snapshot must stay intact until it is cleared.
     ensure!(
-        pod::claims().await?,
+        pod::claim_bootstrap().await?,
         Reason::AlreadyBootstrapped.tag(format!(
             "ConfigMap {0}-regent shows that a cluster with this name is already bootstrapped, so nothing was changed: if all \
              its volumes are gone, delete Service {0}-primary and its EndpointSlices, then remove the key `founded` from the \
@@ -159,128 +157,131 @@ async fn found(args: &Args) -> anyhow::Result<()> {
         ))
     );
     // The log is not downloaded yet, and gets half of the free space.
-    let (bytes, spare_bytes) = (size_of(data, config.engine).unwrap_or_default(), SpaceBudget::of(data, &[])?.spare(0) / 2);
+    let (bytes, spare_bytes) = (copy_size(data, config.engine).unwrap_or_default(), SpaceBudget::of(data, &[])?.spare(0) / 2);
     let config = Replay { is_beside_server: false, bytes, spare_bytes }.configure(&config);
     let server = TemporaryServer::open(&config, me, data, "v").await.context("cannot start a server on the volume")?;
-    let held = fill(args, &config, &server, begun, &made(&config, me)?).await?;
-    println!("Bootstrapped from the snapshot: the database is at position {held}.");
-    server.host().ask(Ask::Run(Job::EndData), SHORT).await?;
+    let position = recover(args, &config, &server, journal, &app_password(&config, me)?).await?;
+    println!("Bootstrapped from the snapshot: the database is at position {position}.");
+    server.host().ask(Rpc::Run(Job::EndData), SHORT_TIMEOUT).await?;
     server.close().await?;
-    snapshot_marks::end(data)
+    snapshot_marks::remove(data)
 }
 
-fn place(config: &Config) -> anyhow::Result<(&Path, MemberId)> {
+fn data_dir_and_id(config: &Config) -> anyhow::Result<(&Path, MemberId)> {
     let database = config.database.as_ref().context("a witness has no database")?;
-    Ok((&database.data_dir, config.written_id().unwrap_or(MemberId(1))))
+    Ok((&database.data_dir, config.configured_id().unwrap_or(MemberId(1))))
 }
 
-/// The data are as wished for, with the present passwords, and know nothing of an older life.
-async fn fill(
+/// Brings the data to the recovery target, sets the current passwords and clears the previous incarnation's state.
+async fn recover(
     args: &Args,
     config: &Config,
     server: &TemporaryServer,
-    mut begun: SnapshotJournal,
-    made: &Secret,
+    mut journal: SnapshotJournal,
+    password: &Secret,
 ) -> anyhow::Result<Position> {
-    let (data, _) = place(config)?;
-    check_version(config, server, &begun.mark.version).await?;
-    let teller = ProgressReport::new("starting the copy");
-    let copy = Running::start(server, made).await?;
-    teller.done(&copy.held.to_string());
-    copy.see_whole(&begun.mark)?;
-    // An attempt that was interrupted may have come as far.
-    let has_all = begun.goal.as_ref().is_some_and(|goal| judge(goal, &copy.held).is_ok());
-    let wish = args.wish().read()?.filter(|_| !has_all);
-    let Some(wish) = wish else {
-        copy.alone.finish(server.host(), &copy.held, LONG).await?;
-        let notes = copy.alone.hand_over(&Handover::default(), LONG).await?;
+    let (data, _) = data_dir_and_id(config)?;
+    check_version(config, server, &journal.mark.version).await?;
+    let report = ProgressReport::new("starting the copy");
+    let copy = SnapshotServer::start(server, password).await?;
+    report.done(&copy.position.to_string());
+    copy.check_complete(&journal.mark)?;
+    // An interrupted attempt may have reached the target already.
+    let is_reached = journal.goal.as_ref().is_some_and(|goal| check_position(goal, &copy.position).is_ok());
+    let target = args.target_args().recovery_target()?.filter(|_| !is_reached);
+    let Some(target) = target else {
+        copy.ops.finish(server.host(), &copy.position, LONG_TIMEOUT).await?;
+        let notes = copy.ops.hand_over(&Handover::default(), LONG_TIMEOUT).await?;
         server.stop().await?;
-        log_files::forget_owner(data)?;
-        return Ok(Restored { held: copy.held, notes, download: Duration::ZERO }.report());
+        log_files::remove_identity(data)?;
+        return Ok(Restored { position: copy.position, notes, download: Duration::ZERO }.report());
     };
     server.stop().await?;
-    let store = Store::open(&args.store.settings(config)?)?;
-    let cluster = args.from.as_deref().unwrap_or(&begun.mark.cluster);
+    let store = Repository::open(&args.store.settings(config)?)?;
+    let cluster = args.from.as_deref().unwrap_or(&journal.mark.cluster);
     if args.founding.is_none() {
-        let kept = crate::repository::forks::kept(&store, cluster, &begun.mark.founding).await?;
-        let why = format!("the snapshot's backup history was abandoned for the fork {kept}: select a history with --founding");
-        anyhow::ensure!(kept == begun.mark.founding, regent_core::Reason::BackupForked.tag(why));
+        let surviving = crate::repository::forks::surviving(&store, cluster, &journal.mark.founding).await?;
+        let reason =
+            format!("the snapshot's backup history was abandoned for the fork {surviving}: select a history with --founding");
+        anyhow::ensure!(surviving == journal.mark.founding, regent_core::Reason::BackupForked.tag(reason));
     }
-    let place = Place::open(&store, cluster, args.founding.as_deref().unwrap_or(&begun.mark.founding));
-    let plan = place.plan_from(copy.base(&begun.mark)?, &wish).await??;
-    let teller = ProgressReport::new("downloading the log");
-    let folder = with_suffix(data, ".log");
-    remove(&folder)?;
-    space_check::see(data, plan.pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum())?;
-    let log = place.fetch_log_after(data, &plan, &folder, &|progress| teller.tell(progress)).await?;
-    teller.done(&format!("files: {}", log.files.len()));
-    begun.aim(&config.directory, &log.reaches)?;
-    let handover = replay::lay(&log, data).await?;
-    let held = replay::run(server, &copy.held, &log, (made, 0), (Interrupted::GoesOn, &handover)).await?.report();
-    remove(&folder)?;
-    Ok(held)
+    let history = BackupHistory::open(&store, cluster, args.founding.as_deref().unwrap_or(&journal.mark.founding));
+    let plan = history.plan_from(copy.as_base_backup(&journal.mark)?, &target).await??;
+    let report = ProgressReport::new("downloading the log");
+    let dir = with_suffix(data, ".log");
+    remove(&dir)?;
+    space_check::check(data, plan.pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum())?;
+    let log = history.fetch_log_after(data, &plan, &dir, &|progress| report.update(progress)).await?;
+    report.done(&format!("files: {}", log.files.len()));
+    journal.set_goal(&config.directory, &log.reaches)?;
+    let handover = replay::install_log(&log, data).await?;
+    let position = replay::run(server, &copy.position, &log, (password, 0), (OnInterrupt::Resume, &handover)).await?.report();
+    remove(&dir)?;
+    Ok(position)
 }
 
-/// A server that runs on the copy, and follows nobody.
-struct Running<'s> {
-    alone: &'s dyn TemporaryOps,
+/// A server that runs on the snapshot, detached from replication.
+struct SnapshotServer<'s> {
+    ops: &'s dyn TemporaryOps,
     engine: EngineKind,
-    held: Position,
+    position: Position,
 }
 
-// === impl Running ===
-
-impl<'s> Running<'s> {
-    /// Starts it with the present passwords; returns when it has applied all that came with the volume.
-    async fn start(server: &'s TemporaryServer, made: &Secret) -> anyhow::Result<Self> {
+impl<'s> SnapshotServer<'s> {
+    /// Starts the server with the current passwords, and waits until it has applied the log on the volume.
+    async fn start(server: &'s TemporaryServer, password: &Secret) -> anyhow::Result<Self> {
         let engine = server.engine();
-        let alone = engine.alone().context("this engine does not support temporary servers")?;
+        let ops = engine.alone().context("this engine does not support temporary servers")?;
         let mut attempt = 0;
-        let held = loop {
+        let position = loop {
             attempt += 1;
             engine.prepare_start(server.host()).await?;
-            let renewal = engine.renew(made);
-            let given = renewal.start.clone();
-            match settle(server, alone, renewal).await {
-                Ok(held) => break held,
-                // What it said at its end, or while it stood, is in its next start.
-                Err(error) if attempt < STARTS && engine.renew(made).start != given => {
+            let renewal = engine.renew(password);
+            let previous = renewal.start.clone();
+            match start_and_recover(server, ops, renewal).await {
+                Ok(position) => break position,
+                // The next start has the parameters that the server demanded when it exited or paused.
+                Err(error) if attempt < MAX_STARTS && engine.renew(password).start != previous => {
                     tracing::info!(%error, "Restarting the server with the parameters it needs");
                     server.stop().await?;
                 }
                 Err(error) => return Err(error.into()),
             }
         };
-        Ok(Self { alone, engine: engine.kind(), held })
+        Ok(Self { ops, engine: engine.kind(), position })
     }
 
-    /// What was on the disk before the snapshot must be in it.
-    fn see_whole(&self, mark: &Mark) -> anyhow::Result<()> {
-        let Some(least) = &mark.held else { return Ok(()) };
-        // On one history amounts tell who has more.
+    /// The snapshot must contain everything that was flushed before it was taken.
+    fn check_complete(&self, mark: &Mark) -> anyhow::Result<()> {
+        let Some(flushed) = &mark.held else { return Ok(()) };
+        // Within one history, positions can be compared by amount.
         ensure!(
-            self.held.amount() >= least.amount(),
-            "the copy is at {}, but its server had already flushed {least}: the storage did not take an atomic snapshot",
-            self.held
+            self.position.amount() >= flushed.amount(),
+            "the copy is at {}, but its server had already flushed {flushed}: the storage did not take an atomic snapshot",
+            self.position
         );
         Ok(())
     }
 
-    /// As if it were in the store.
-    fn base(&self, mark: &Mark) -> anyhow::Result<Base> {
-        let at = clock::instant(mark.at_ms)
-            .and_then(|at| at.checked_add(MARKED).ok())
+    /// Describes the snapshot as a base backup.
+    fn as_base_backup(&self, mark: &Mark) -> anyhow::Result<BaseBackup> {
+        let at = clock::from_unix_ms(mark.at_ms)
+            .and_then(|at| at.checked_add(MARKER_SLACK).ok())
             .context("the snapshot markers have no timestamp")?;
-        let manifest = Manifest { server_version: mark.version.clone(), ..Manifest::new(self.engine, self.held.clone(), at) };
-        Ok(Base { id: BaseId::new(at, 0), manifest, verified: None })
+        let manifest = Manifest { server_version: mark.version.clone(), ..Manifest::new(self.engine, self.position.clone(), at) };
+        Ok(BaseBackup { id: BaseId::new(at, 0), manifest, verified: None })
     }
 }
 
-async fn settle(server: &TemporaryServer, alone: &dyn TemporaryOps, renewal: Renewal) -> Result<Position, EngineError> {
+async fn start_and_recover(
+    server: &TemporaryServer,
+    ops: &dyn TemporaryOps,
+    renewal: PasswordReset,
+) -> Result<Position, EngineError> {
     let (engine, host) = (server.engine(), server.host());
     let mut started = pin!(server.start_renewed(renewal));
     let status = loop {
-        if let Ok(status) = timeout(ASSIST, &mut started).await {
+        if let Ok(status) = timeout(STUCK_CHECK_INTERVAL, &mut started).await {
             break status?;
         }
         if let Some(recovery) = engine.wal_recovery()
@@ -292,26 +293,24 @@ async fn settle(server: &TemporaryServer, alone: &dyn TemporaryOps, renewal: Ren
         }
     };
     if engine.kind() != EngineKind::Postgres {
-        // What it had received and not applied is in the store, if it counted.
-        alone.finish(host, &status.position, SHORT).await?;
-        return Ok(engine.status(SHORT).await?.position);
+        // Transactions that it received but did not apply are in the archive, if the cluster kept them.
+        ops.finish(host, &status.position, SHORT_TIMEOUT).await?;
+        return Ok(engine.status(SHORT_TIMEOUT).await?.position);
     }
     let mut last = None;
     loop {
-        let now = alone.replayed(host, SHORT).await?;
+        let now = ops.replayed(host, SHORT_TIMEOUT).await?;
         if now.is_over && last.as_ref() == Some(&now.position) {
             return Ok(now.position);
         }
         last = Some(now.position);
-        server.still_runs()?;
-        sleep(LOOK).await;
+        server.check_running()?;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-// === impl Args ===
-
 impl Args {
-    fn wish(&self) -> TargetArgs {
+    fn target_args(&self) -> TargetArgs {
         TargetArgs { latest: self.latest, at: self.at.clone(), before: self.before.clone(), ..TargetArgs::default() }
     }
 }

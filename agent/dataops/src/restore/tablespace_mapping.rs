@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use anyhow::{Context as _, ensure};
 use regent_node::config::Config;
-use regent_supervisor::homes::original_locations;
+use regent_supervisor::external_dirs::original_locations;
 use regent_sys::fs;
 
 /// The original location of a tablespace, and its new one.
@@ -53,13 +53,13 @@ pub(super) fn check_known(data: &Path, mappings: &[Mapping]) -> anyhow::Result<(
     Ok(())
 }
 
-/// Moves the mapped tablespaces of a stopped server. Returns where each tablespace lies.
+/// Moves the mapped tablespaces of a stopped server. Returns a note on each tablespace's location.
 pub(super) fn apply(config: &Config, data: &Path, mappings: &[Mapping]) -> anyhow::Result<Vec<String>> {
     check(mappings)?;
     let mut notes = Vec::new();
     for (oid, old) in original_locations(data)? {
         let inside = data.join(format!("pg_tblspc/{oid}"));
-        if inside.symlink_metadata().is_ok_and(|about| about.is_dir()) {
+        if inside.symlink_metadata().is_ok_and(|meta| meta.is_dir()) {
             let new = mappings.iter().find(|mapping| mapping.old == old).map(|mapping| &mapping.new);
             new.map(|new| {
                 move_out(config, &inside, new).with_context(|| format!("cannot move a tablespace to {}", new.display()))
@@ -76,7 +76,7 @@ fn move_out(config: &Config, inside: &Path, new: &Path) -> anyhow::Result<()> {
     let owner = fs::metadata(fs::pin(inside)?)?;
     fs::chown(new, Some(owner.uid()), Some(owner.gid()))?;
     for entry in fs::read_dir(inside)? {
-        // It crosses file systems, and keeps owners and modes.
+        // `mv` works across file systems, and preserves owners and modes.
         let moved = crate::server_user::host_tool(config, "mv")?.arg("--").arg(entry?.path()).arg(new).output()?;
         ensure!(moved.status.success(), "{}", String::from_utf8_lossy(&moved.stderr).trim());
     }

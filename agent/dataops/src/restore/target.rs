@@ -11,12 +11,12 @@ use regent_engine::Secret;
 use regent_engine::temporary::Handover;
 use regent_node::config::Config;
 use regent_node::server::temporary::TemporaryServer;
-use regent_supervisor::protocol::{Ask, Done, Job, Tool};
+use regent_supervisor::protocol::{Job, Rpc, RpcReply, Tool};
 use regent_sys::file::with_suffix;
 use regent_sys::fs;
 
 use super::plan::RestorePlan;
-use super::replay::{self, Interrupted, Restored};
+use super::replay::{self, OnInterrupt, Restored};
 use super::rollback::{RollbackData, remove};
 use super::tablespace_mapping::Mapping;
 use super::{Args, drill, rollback, tablespace_mapping};
@@ -25,44 +25,43 @@ use crate::free_space::SpaceBudget;
 use crate::progress::ProgressReport;
 use crate::server_cache::Replay;
 
-/// Small requests.
-const SHORT: Duration = Duration::from_secs(60);
-/// Removing what may be a whole database.
-const REMOVE: Duration = Duration::from_secs(3600);
-/// Beside the data and their log: what a replay writes itself.
-const SPARE: u64 = 256 << 20;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Enough to delete a whole database.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Bytes that the replay itself writes.
+const HEADROOM: u64 = 256 << 20;
 
 /// A data directory that can take a restore.
-pub(super) struct Target {
+pub(super) struct TargetDir {
     data: PathBuf,
-    log: PathBuf,
-    /// What is set aside for it.
-    aside: Option<RollbackData>,
-    /// Where a database serves beside it.
-    room: Option<SpaceBudget>,
+    log_dir: PathBuf,
+    /// Set for an in-place restore.
+    rollback: Option<RollbackData>,
+    /// Set if a live database runs alongside the restore.
+    budget: Option<SpaceBudget>,
     hold_events: bool,
     mappings: Vec<Mapping>,
 }
 
-/// Refuses what cannot work, before anything is changed.
+/// Checks the preconditions of a restore, before anything is changed.
 ///
 /// # Errors
-/// The member is none of the first, or belongs to a cluster; the data directory is not empty, or its volume has no room.
-pub(super) async fn examine(config: &Config, choice: &RestorePlan, args: &Args) -> anyhow::Result<Target> {
+/// The member is no bootstrap member or already belongs to a cluster, the data directory is not empty, or space is short.
+pub(super) async fn check(config: &Config, plan: &RestorePlan, args: &Args) -> anyhow::Result<TargetDir> {
     let database = config
         .database
         .as_ref()
         .with_context(|| Reason::WrongMember.tag("a witness has no database: restore on another member"))?;
     ensure!(
-        config.is_first(),
+        config.is_bootstrap_member(),
         Reason::WrongMember.tag(format!(
             "{} is not listed in `members`: restore on a member that is, and the others clone from it",
             config.member.name
         ))
     );
     let data = database.data_dir.clone();
-    let aside = if args.in_place {
-        rollback::see_all_stopped(config).await?;
+    let retained = if args.in_place {
+        rollback::check_all_stopped(config).await?;
         Some(RollbackData::of(config)?)
     } else {
         let (directory, data) = (&config.directory, data.display());
@@ -80,28 +79,25 @@ pub(super) async fn examine(config: &Config, choice: &RestorePlan, args: &Args) 
         );
         None
     };
-    see_room(&SpaceBudget::of(&data, &[])?, choice)?;
+    check_space(&SpaceBudget::of(&data, &[])?, plan)?;
     let (hold_events, mappings) = (args.hold_events, args.tablespace_mapping.clone());
     ensure!(mappings.is_empty() || config.engine == EngineKind::Postgres, "--tablespace-mapping is for PostgreSQL only");
     tablespace_mapping::check(&mappings)?;
-    Ok(Target { log: with_suffix(&data, ".log"), data, aside, room: None, hold_events, mappings })
+    Ok(TargetDir { log_dir: with_suffix(&data, ".log"), data, rollback: retained, budget: None, hold_events, mappings })
 }
 
-/// Refuses a volume without room for the database that is restored.
-pub(super) fn see_room(room: &SpaceBudget, choice: &RestorePlan) -> anyhow::Result<()> {
-    room.see(choice.base.manifest.bytes + choice.log() + SPARE)
+pub(super) fn check_space(budget: &SpaceBudget, plan: &RestorePlan) -> anyhow::Result<()> {
+    budget.require(plan.base.manifest.bytes + plan.log_bytes() + HEADROOM)
 }
 
-// === impl Target ===
-
-impl Target {
-    /// A directory that nobody else uses, while the member's own database serves.
-    pub(super) fn scratch(data: &Path, room: SpaceBudget) -> Self {
+impl TargetDir {
+    /// A scratch directory that is restored into while the member's own database keeps serving.
+    pub(super) fn scratch(data: &Path, budget: SpaceBudget) -> Self {
         Self {
             data: data.to_owned(),
-            log: with_suffix(data, ".log"),
-            aside: None,
-            room: Some(room),
+            log_dir: with_suffix(data, ".log"),
+            rollback: None,
+            budget: Some(budget),
             hold_events: false,
             mappings: Vec::new(),
         }
@@ -111,97 +107,103 @@ impl Target {
         Self { hold_events, ..self }
     }
 
-    /// Restores, and returns what the server holds then; it is stopped.
-    ///
-    /// # Errors
-    /// What failed, or is missing. The data directory is empty then.
+    /// Restores the backup, and leaves the server stopped. After a failure the data directory is empty.
     pub(super) async fn restore(
         self,
         config: &Config,
         me: MemberId,
-        choice: &RestorePlan,
-        made: &Secret,
+        plan: &RestorePlan,
+        password: &Secret,
     ) -> anyhow::Result<Restored> {
-        let config = &self.with_replay_cache(config, choice)?;
+        let config = &self.with_replay_cache(config, plan)?;
         let server = TemporaryServer::open(config, me, &self.data, "r").await?;
-        check_version(config, &server, &choice.base.manifest.server_version).await?;
-        if let Some(alone) = server.engine().alone() {
-            alone.place(server.host(), true).await?;
+        check_version(config, &server, &plan.base.manifest.server_version).await?;
+        if let Some(ops) = server.engine().alone() {
+            ops.place(server.host(), true).await?;
         }
-        remove(&self.log)?;
-        if let Some(aside) = &self.aside {
-            aside.set()?;
+        remove(&self.log_dir)?;
+        if let Some(retained) = &self.rollback {
+            retained.set_aside()?;
         }
-        let begun = server.host().ask(Ask::Run(Job::BeginData), REMOVE).await;
-        let restored = match begun {
-            Ok(_) => self.fill(config, &server, choice, made).await,
+        let cleared = server.host().ask(Rpc::Run(Job::BeginData), REMOVE_TIMEOUT).await;
+        let restored = match cleared {
+            Ok(_) => self.download_and_replay(config, &server, plan, password).await,
             Err(error) => Err(error.into()),
         };
-        let left = remove(&self.log);
-        let settled = settle(&server, restored.is_ok()).await;
+        let removed = remove(&self.log_dir);
+        let finalized = finalize(&server, restored.is_ok()).await;
         let closed = server.close().await;
-        // Whatever else failed: a member that had a database has it again.
-        if let (Err(error), Some(aside)) = (&restored, &self.aside) {
-            aside.put_back().with_context(|| format!("{error:#}; the automatic rollback failed too: retry it with --undo"))?;
+        // Roll back even if the cleanup failed, so that the member gets its database back.
+        if let (Err(error), Some(retained)) = (&restored, &self.rollback) {
+            retained
+                .roll_back()
+                .with_context(|| format!("{error:#}; the automatic rollback failed too: retry it with --undo"))?;
         }
-        let held = restored?;
-        settled?;
+        let outcome = restored?;
+        finalized?;
         closed?;
-        left.map(|()| held)
+        removed.map(|()| outcome)
     }
 
-    fn with_replay_cache(&self, config: &Config, choice: &RestorePlan) -> anyhow::Result<Config> {
-        let bytes = choice.base.manifest.bytes + choice.log();
-        let room = self.room.clone().map_or_else(|| SpaceBudget::of(&self.data, &[]), Ok)?;
-        let is_beside_server = self.room.is_some() && !config.witness;
-        let replay = Replay { is_beside_server, bytes, spare_bytes: room.spare(bytes + SPARE) };
-        Ok(if self.room.is_some() { replay.configure(config) } else { replay.configure_own(config) })
+    fn with_replay_cache(&self, config: &Config, plan: &RestorePlan) -> anyhow::Result<Config> {
+        let bytes = plan.base.manifest.bytes + plan.log_bytes();
+        let budget = self.budget.clone().map_or_else(|| SpaceBudget::of(&self.data, &[]), Ok)?;
+        let is_beside_server = self.budget.is_some() && !config.witness;
+        let replay = Replay { is_beside_server, bytes, spare_bytes: budget.spare(bytes + HEADROOM) };
+        Ok(if self.budget.is_some() { replay.configure(config) } else { replay.configure_own(config) })
     }
 
-    async fn fill(
+    async fn download_and_replay(
         &self,
         config: &Config,
         server: &TemporaryServer,
-        choice: &RestorePlan,
-        made: &Secret,
+        plan: &RestorePlan,
+        password: &Secret,
     ) -> anyhow::Result<Restored> {
-        let began = Instant::now();
-        let (log, handover) = recorded(config, choice, began, self.download(choice).await).await?;
-        let download = began.elapsed();
+        let started = Instant::now();
+        let (log, handover) = record_error(config, plan, started, self.download(plan).await).await?;
+        let download = started.elapsed();
         crate::backup::keyring::install(config, &self.data)?;
         tablespace_mapping::check_known(&self.data, &self.mappings)?;
-        if let Some(alone) = server.engine().alone() {
-            if choice.base.manifest.streamed && config.engine == EngineKind::Mariadb {
-                let prepared = self.guard(async { Ok(alone.prepare_streamed(server.host()).await?) });
-                recorded(config, choice, began, prepared.await).await?;
+        if let Some(ops) = server.engine().alone() {
+            if plan.base.manifest.streamed && config.engine == EngineKind::Mariadb {
+                let prepared = self.guard(async { Ok(ops.prepare_streamed(server.host()).await?) });
+                record_error(config, plan, started, prepared.await).await?;
                 fixups::remove_dropped_databases(&self.data)?;
             }
-            alone.place(server.host(), false).await?;
+            ops.place(server.host(), false).await?;
         }
         let handover = Handover {
             hold_events: self.hold_events,
-            invalid_in_base: Some(choice.base.manifest.invalid_databases.clone()),
+            invalid_in_base: Some(plan.base.manifest.invalid_databases.clone()),
             ..handover
         };
-        let replayed = replay::run(server, &choice.plan.position, &log, (made, choice.above), (Interrupted::Anew, &handover));
-        let mut restored = recorded(config, choice, began, self.guard(Box::pin(replayed)).await).await?;
+        let replayed = replay::run(
+            server,
+            &plan.recovery.position,
+            &log,
+            (password, plan.above_timeline),
+            (OnInterrupt::Restart, &handover),
+        );
+        let mut restored = record_error(config, plan, started, self.guard(Box::pin(replayed)).await).await?;
         restored.notes.extend(tablespace_mapping::apply(config, &self.data, &self.mappings)?);
         Ok(Restored { download, ..restored })
     }
 
     /// Puts the base backup and the log where the server reads them.
-    async fn download(&self, choice: &RestorePlan) -> anyhow::Result<(Log, Handover)> {
-        let RestorePlan { place, plan, .. } = choice;
-        let teller = ProgressReport::new("downloading the backup");
-        let told = |progress| teller.tell(progress);
-        let fetched = async { place.fetch_base(&plan.base, &self.data, &told).await.map_err(anyhow::Error::from) };
+    async fn download(&self, plan: &RestorePlan) -> anyhow::Result<(Log, Handover)> {
+        let RestorePlan { history, recovery, .. } = plan;
+        let report = ProgressReport::new("downloading the backup");
+        let notify = |progress| report.update(progress);
+        let fetched = async { history.fetch_base(&recovery.base, &self.data, &notify).await.map_err(anyhow::Error::from) };
         let manifest = self.guard(Box::pin(fetched)).await?;
-        teller.done(&format!("{} MiB", manifest.bytes >> 20));
-        let teller = ProgressReport::new("downloading the log");
-        let told = |progress| teller.tell(progress);
-        let fetched = async { place.fetch_log_after(&self.data, plan, &self.log, &told).await.map_err(anyhow::Error::from) };
+        report.done(&format!("{} MiB", manifest.bytes >> 20));
+        let report = ProgressReport::new("downloading the log");
+        let notify = |progress| report.update(progress);
+        let fetched =
+            async { history.fetch_log_after(&self.data, recovery, &self.log_dir, &notify).await.map_err(anyhow::Error::from) };
         let mut log = self.guard(Box::pin(fetched)).await?;
-        teller.done(&format!("files: {}", log.files.len()));
+        report.done(&format!("files: {}", log.files.len()));
         if manifest.streamed {
             let data = self.data.clone();
             tokio::task::spawn_blocking(move || fixups::apply(&data)).await??;
@@ -210,28 +212,28 @@ impl Target {
                 log.files.clear();
             }
         }
-        let handover = replay::lay(&log, &self.data).await?;
+        let handover = replay::install_log(&log, &self.data).await?;
         Ok((log, handover))
     }
 
-    /// A database that serves on the same volume comes first.
+    /// Cancels `work` if a live database on the same volume runs low on space.
     async fn guard<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-        match &self.room {
-            Some(room) => room.guard(work).await,
+        match &self.budget {
+            Some(budget) => budget.guard(work).await,
             None => work.await,
         }
     }
 }
 
-/// A backup that fails to restore must not go on counting as restorable.
-async fn recorded<T>(config: &Config, choice: &RestorePlan, began: Instant, result: anyhow::Result<T>) -> anyhow::Result<T> {
+/// Records a failure in the repository, so that the backup no longer counts as restorable.
+async fn record_error<T>(config: &Config, plan: &RestorePlan, started: Instant, result: anyhow::Result<T>) -> anyhow::Result<T> {
     let Err(error) = &result else { return result };
     match damage_in(error).filter(Damage::is_data) {
-        // The restore goes on with another backup. Whoever restores may have read access only.
-        Some(damage) => _ = choice.place.record_damage(&damage).await,
+        // The restore continues with another backup. Recording may fail, because access may be read-only.
+        Some(damage) => _ = plan.history.record_damage(&damage).await,
         // A wrong request says nothing about the backups.
         None if matches!(error.downcast_ref(), Some(regent_archive::Error::Invalid(_))) => {}
-        None => drill::record_failure(&choice.place, drill::outcome(config, choice, began.elapsed()), error).await,
+        None => drill::record_failure(&plan.history, drill::outcome(config, plan, started.elapsed()), error).await,
     }
     result
 }
@@ -241,18 +243,18 @@ pub(super) fn damage_in(error: &anyhow::Error) -> Option<Damage> {
     Damage::of(error.downcast_ref()?)
 }
 
-/// The data directory is whole, or it is empty again: what a restore that failed has left is worth nothing, and takes room.
-async fn settle(server: &TemporaryServer, is_whole: bool) -> anyhow::Result<()> {
-    if !is_whole {
-        let _killed = server.host().ask(Ask::Kill, SHORT).await;
-        server.host().ask(Ask::Run(Job::BeginData), REMOVE).await?;
+/// Marks the data directory as finished. After a failure it is emptied first, to free the space.
+async fn finalize(server: &TemporaryServer, succeeded: bool) -> anyhow::Result<()> {
+    if !succeeded {
+        let _killed = server.host().ask(Rpc::Kill, REQUEST_TIMEOUT).await;
+        server.host().ask(Rpc::Run(Job::BeginData), REMOVE_TIMEOUT).await?;
     }
-    server.host().ask(Ask::Run(Job::EndData), SHORT).await?;
+    server.host().ask(Rpc::Run(Job::EndData), REQUEST_TIMEOUT).await?;
     Ok(())
 }
 
-/// A server reads no newer data than it knows, and other series' only in part: found out before hours of copying.
-pub(super) async fn check_version(config: &Config, server: &TemporaryServer, theirs: &str) -> anyhow::Result<()> {
+/// Requires the backup's major version, before hours of copying. A server cannot fully read data of another one.
+pub(super) async fn check_version(config: &Config, server: &TemporaryServer, backup_version: &str) -> anyhow::Result<()> {
     let engine = server.engine().kind();
     let tool = match engine {
         EngineKind::Postgres => Tool::PgControldata,
@@ -268,46 +270,46 @@ pub(super) async fn check_version(config: &Config, server: &TemporaryServer, the
         stdin: None,
         timeout_ms: 20_000,
     };
-    let said = match server.host().ask(Ask::Run(job), SHORT).await? {
-        Done::JobDone { code: 0, tail } => tail,
+    let output = match server.host().ask(Rpc::Run(job), REQUEST_TIMEOUT).await? {
+        RpcReply::JobDone { code: 0, tail } => tail,
         other => bail!("the server binary reports no version: {other:?}"),
     };
-    compare_versions(config, &said, theirs)
+    compare_versions(config, &output, backup_version)
 }
 
 /// The same for a dry run, which starts no supervisor.
-pub(super) fn check_program(config: &Config, theirs: &str) -> anyhow::Result<()> {
+pub(super) fn check_binary(config: &Config, backup_version: &str) -> anyhow::Result<()> {
     let found = config.supervisor.as_ref().and_then(|supervisor| Some((supervisor, supervisor.command.first()?)));
-    let (supervisor, program) =
+    let (supervisor, binary) =
         found.with_context(|| Reason::ConfigInvalid.tag("`supervisor.command` is needed, for example [mysqld]"))?;
-    let said =
-        crate::server_version::ask_version(supervisor, program).map_err(|why| anyhow::anyhow!("{program} --version: {why}"))?;
-    compare_versions(config, &said, theirs)
+    let output = crate::server_version::version_output(supervisor, binary)
+        .map_err(|error| anyhow::anyhow!("{binary} --version: {error}"))?;
+    compare_versions(config, &output, backup_version)
 }
 
-fn compare_versions(config: &Config, said: &str, theirs: &str) -> anyhow::Result<()> {
+fn compare_versions(config: &Config, output: &str, backup_version: &str) -> anyhow::Result<()> {
     let engine = config.engine;
-    let (Some(ours), Some(backed_up)) = (Version::of(said), Version::of(theirs)) else { return Ok(()) };
-    if engine == EngineKind::Postgres && crate::postgres_binaries::is_carried(config, &backed_up.0.to_string()) {
+    let (Some(local), Some(backed_up)) = (Version::of(output), Version::of(backup_version)) else { return Ok(()) };
+    if engine == EngineKind::Postgres && crate::postgres_binaries::has_old_binaries(config, &backed_up.0.to_string()) {
         return Ok(());
     }
     ensure!(
-        !ours.outruns(backed_up, engine) && !backed_up.outruns(ours, engine),
+        !local.is_newer_major(backed_up, engine) && !backed_up.is_newer_major(local, engine),
         Reason::VersionMismatch.tag(format!(
             "the backup is from {engine} {}, but the server here is {}: install the backup's major version, restore, then \
              upgrade",
-            backed_up.shown(engine),
-            ours.shown(engine)
+            backed_up.display(engine),
+            local.display(engine)
         ))
     );
     Ok(())
 }
 
-/// What lies in an agent's directory before it belongs to a cluster.
-const BEFORE: [&str; 6] = ["lost+found", "namespace", "founding", "archive.lock", "backup.json", "exchange"];
+/// Entries that an agent's directory may have before it belongs to a cluster.
+const PRE_CLUSTER_FILES: [&str; 6] = ["lost+found", "namespace", "founding", "archive.lock", "backup.json", "exchange"];
 
 fn is_unused(dir: &Path) -> anyhow::Result<bool> {
-    holds_only(dir, &BEFORE)
+    holds_only(dir, &PRE_CLUSTER_FILES)
 }
 
 fn is_empty(dir: &Path) -> anyhow::Result<bool> {

@@ -9,34 +9,34 @@ use regent_sys::file::with_suffix;
 
 use super::plan::RestorePlan;
 use super::replay::Restored;
-use super::target::{Target, see_room};
+use super::target::{TargetDir, check_space};
 use crate::command::cancellable;
 use crate::scratch;
-use crate::server_cache::modest;
+use crate::server_cache::with_small_cache;
 
-/// Restores into the scratch directory with this `end`, and runs `work` on a server there. Removes the copy whatever happens.
+/// Restores into the scratch directory with this `suffix`, and runs `work` on a server there. Always removes the copy.
 pub(super) async fn with_restored<T>(
     (config, me): (&Config, MemberId),
-    end: &str,
-    (choice, made): (&RestorePlan, &Secret),
+    suffix: &str,
+    (plan, password): (&RestorePlan, &Secret),
     work: impl AsyncFnOnce(&TemporaryServer, Restored) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let (small, (copy, room)) = (&modest(config), scratch::place(config, end)?);
+    let (small_config, (copy, budget)) = (&with_small_cache(config), scratch::locate(config, suffix)?);
     let data = &config.database.as_ref().context("a witness has no database")?.data_dir;
     let remove = async || {
-        let server = TemporaryServer::open(small, me, &copy, "o").await?;
+        let server = TemporaryServer::open(small_config, me, &copy, "o").await?;
         super::rollback::remove(&with_suffix(&copy, ".log"))?;
         scratch::remove(server, &copy, data).await
     };
-    // What an earlier run has left.
+    // Remove leftovers of an earlier run.
     remove().await?;
-    see_room(&room, choice)?;
-    let done = cancellable(Box::pin(async {
-        let restored = Target::scratch(&copy, room.clone()).restore(config, me, choice, made).await?;
-        let server = TemporaryServer::open(small, me, &copy, "o").await?;
+    check_space(&budget, plan)?;
+    let result = cancellable(Box::pin(async {
+        let restored = TargetDir::scratch(&copy, budget.clone()).restore(config, me, plan, password).await?;
+        let server = TemporaryServer::open(small_config, me, &copy, "o").await?;
         server.start().await?;
-        room.guard(work(&server, restored)).await
+        budget.guard(work(&server, restored)).await
     }));
-    let (done, removed) = (done.await, remove().await);
-    done.and_then(|done| removed.map(|()| done))
+    let (result, removed) = (result.await, remove().await);
+    result.and_then(|result| removed.map(|()| result))
 }

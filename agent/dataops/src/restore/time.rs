@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-/// Without their time zone: the servers' logs, `mysqlbinlog`, `date`, `SHOW` in DateStyle Postgres, web servers, systemd.
+/// Formats, minus the time zone, of server logs, `mysqlbinlog`, `date`, DateStyle Postgres, web servers and systemd.
 const FORMATS: [&str; 8] = [
     "%Y-%m-%d %H:%M:%S%.f",
     "%y%m%d %H:%M:%S%.f",
@@ -20,7 +20,7 @@ const FORMATS: [&str; 8] = [
 ];
 
 /// # Errors
-/// The text is no time, or could mean more than one.
+/// The time is invalid or ambiguous.
 pub(super) fn parse(text: &str) -> anyhow::Result<Timestamp> {
     let text = text.trim();
     let unix = |seconds: &str| Timestamp::from_duration(format!("PT{seconds}S").parse().ok()?).ok();
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_as_logs_print_them() {
+    fn common_log_time_formats_are_parsed() {
         let same = [
             "2026-12-27T07:49:02Z",
             "2026-12-27 08:49:02+01",
@@ -117,8 +117,8 @@ mod tests {
     }
 
     #[test]
-    fn a_time_with_two_meanings_is_refused() {
-        let unclear = [
+    fn ambiguous_time_is_rejected() {
+        let ambiguous = [
             "2026-12-27 07:49:02",
             "2026-12-27 07:49:02 CST",
             "2026-10-25 02:30:00 Europe/Berlin",
@@ -126,7 +126,7 @@ mod tests {
             "2026-12-27 UTC",
             "01/02/26 07:49:02 UTC",
         ];
-        for text in unclear {
+        for text in ambiguous {
             assert!(parse(text).is_err(), "{text}");
         }
     }

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use anyhow::Context as _;
 use clap::value_parser;
-use regent_archive::{Limits, Manifest, Store, Whose, Wish};
+use regent_archive::{HistorySelector, Limits, Manifest, RecoveryTarget, Repository};
 use regent_core::{MemberId, Reason};
 use regent_node::config::Config;
 use regent_sys::fs::{self, Permissions};
@@ -65,31 +65,32 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 
 async fn verify(args: &Args) -> anyhow::Result<()> {
     let scratch = args.check()?;
-    let began = Instant::now();
-    let store = Store::open(&args.store.given().context("--store is required")?)?.with_limits(Limits::new(args.threads, None));
-    let whose = args.backup_history.clone().map_or(Whose::Named, Whose::Founding);
-    let choice = RestorePlan::make(&store, &args.cluster, &whose, &Request::of(Wish::Latest)).await;
-    if let Err(error) = &choice {
+    let started = Instant::now();
+    let store = Repository::open(&args.store.explicit_settings().context("--store is required")?)?
+        .with_limits(Limits::new(args.threads, None));
+    let selector = args.backup_history.clone().map_or(HistorySelector::Named, HistorySelector::Founding);
+    let plan = RestorePlan::create(&store, &args.cluster, &selector, &Request::of(RecoveryTarget::Latest)).await;
+    if let Err(error) = &plan {
         drill::record_refusal(&host_name(), error).await;
     }
-    let choice = choice?;
-    let plan_ms = began.elapsed().as_millis();
+    let plan = plan?;
+    let plan_ms = started.elapsed().as_millis();
     // Not in `scratch`: socket paths must be short.
     let run_dir = tempfile::Builder::new().prefix("regent-").tempdir().context("cannot create a directory: set TMPDIR")?;
     fs::set_permissions(&run_dir, Permissions::from_mode(0o755))?;
     // The restore gives the copy's accounts this password.
     let password = tempfile::NamedTempFile::new_in(&run_dir)?;
     fs::write(&password, regent_node::random::uuid().replace('-', ""))?;
-    let config = args.config(&choice.base.manifest, &scratch, run_dir.path(), password.path())?;
+    let config = args.config(&plan.base.manifest, &scratch, run_dir.path(), password.path())?;
     // A mistake on the command line must not be recorded as a bad backup.
     regent_node::setup::check_engine(&config)?;
-    target::check_program(&config, &choice.base.manifest.server_version)?;
-    eprintln!("{choice}");
-    let report = drill::run(&config, MemberId(1), &choice).await?;
+    target::check_binary(&config, &plan.base.manifest.server_version)?;
+    eprintln!("{plan}");
+    let report = drill::run(&config, MemberId(1), &plan).await?;
     if args.json {
         let mut all = json!(report);
         all["plan_ms"] = json!(plan_ms);
-        all["total_ms"] = json!(began.elapsed().as_millis());
+        all["total_ms"] = json!(started.elapsed().as_millis());
         println!("{all}");
     } else {
         println!("{report}");

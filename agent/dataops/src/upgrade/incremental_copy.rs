@@ -16,37 +16,34 @@ use std::time::{Duration, SystemTime};
 
 use regent_sys::fs::{self, Metadata};
 
-/// Times of files are not exact, and clocks are set.
-const SLACK: Duration = Duration::from_secs(10);
+/// Allows for coarse file timestamps and clock adjustments.
+const MTIME_SLACK: Duration = Duration::from_secs(10);
 
-/// Makes `to` hold what `from` holds, with owners, modes and times, and returns how many bytes were copied. `began`: when this round has
-/// begun, while somebody writes there. Files that vanish meanwhile are no fault.
-///
-/// # Errors
-/// A file cannot be read or written.
-pub(super) fn follow(from: &Path, to: &Path, began: Option<SystemTime>) -> io::Result<u64> {
+/// Makes `to` a copy of `from`, with owners, modes and times, and returns the bytes copied. `started` is the start of this round,
+/// if `from` is still being written. Files that vanish meanwhile are skipped.
+pub(super) fn sync_dir(from: &Path, to: &Path, started: Option<SystemTime>) -> io::Result<u64> {
     let mut copied = 0;
     let mut names = BTreeSet::new();
-    let Some(folder) = there(fs::metadata(from))? else { return Ok(0) };
+    let Some(dir_meta) = if_exists(fs::metadata(from))? else { return Ok(0) };
     if !to.is_dir() {
         fs::create_dir(to)?;
     }
-    for entry in there(fs::read_dir(from))?.into_iter().flatten() {
+    for entry in if_exists(fs::read_dir(from))?.into_iter().flatten() {
         let (path, name) = entry.map(|entry| (entry.path(), entry.file_name()))?;
         // Links are followed: the copy shares nothing with the data.
-        let Some(found) = there(fs::metadata(&path))? else { continue };
+        let Some(meta) = if_exists(fs::metadata(&path))? else { continue };
         let copy = to.join(&name);
-        if found.is_dir() {
-            copied += follow(&path, &copy, began)?;
-        } else if found.is_file() && !is_same(&found, &copy)? {
-            // Another directory may share the one that there is.
-            there(fs::remove_file(&copy))?;
-            let Some(bytes) = there(fs::copy(&path, &copy))? else { continue };
+        if meta.is_dir() {
+            copied += sync_dir(&path, &copy, started)?;
+        } else if meta.is_file() && !is_same(&meta, &copy)? {
+            // The existing file may be hard-linked from another directory.
+            if_exists(fs::remove_file(&copy))?;
+            let Some(bytes) = if_exists(fs::copy(&path, &copy))? else { continue };
             copied += bytes;
-            own(&found, &copy)?;
-            let written = found.modified()?;
-            let is_quiet = began.is_none_or(|began| written + SLACK < began);
-            // Last: a file that was copied in part has another time.
+            copy_owner(&meta, &copy)?;
+            let written = meta.modified()?;
+            let is_quiet = started.is_none_or(|started| written + MTIME_SLACK < started);
+            // Set the time last, so that a partial copy never matches.
             fs::open(&copy)?.set_modified(if is_quiet { written } else { SystemTime::UNIX_EPOCH })?;
         }
         names.insert(name);
@@ -58,29 +55,29 @@ pub(super) fn follow(from: &Path, to: &Path, began: Option<SystemTime>) -> io::R
         }
         if entry.file_type()?.is_dir() { fs::remove_dir_all(entry.path())? } else { fs::remove_file(entry.path())? }
     }
-    own(&folder, to)?;
-    fs::set_permissions(to, folder.permissions())?;
+    copy_owner(&dir_meta, to)?;
+    fs::set_permissions(to, dir_meta.permissions())?;
     Ok(copied)
 }
 
-fn is_same(found: &Metadata, copy: &Path) -> io::Result<bool> {
-    let Some(copied) = there(fs::metadata(copy))? else { return Ok(false) };
-    Ok(found.len() == copied.len() && found.modified()? == copied.modified()?)
+fn is_same(meta: &Metadata, copy: &Path) -> io::Result<bool> {
+    let Some(copied) = if_exists(fs::metadata(copy))? else { return Ok(false) };
+    Ok(meta.len() == copied.len() && meta.modified()? == copied.modified()?)
 }
 
-/// Where this process may not, it is the owner.
-fn own(found: &Metadata, copy: &Path) -> io::Result<()> {
+/// Tolerates a denied group change if the user is already correct.
+fn copy_owner(meta: &Metadata, copy: &Path) -> io::Result<()> {
     let copied = fs::metadata(copy)?;
-    if (copied.uid(), copied.gid()) == (found.uid(), found.gid()) {
+    if (copied.uid(), copied.gid()) == (meta.uid(), meta.gid()) {
         return Ok(());
     }
-    match fs::chown(copy, Some(found.uid()), Some(found.gid())) {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied && copied.uid() == found.uid() => Ok(()),
-        done => done,
+    match fs::chown(copy, Some(meta.uid()), Some(meta.gid())) {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied && copied.uid() == meta.uid() => Ok(()),
+        result => result,
     }
 }
 
-fn there<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
@@ -92,28 +89,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_since_is_copied_again_whatever_it_looks_like() {
+    fn changed_file_is_copied_again_even_with_the_same_size_and_mtime() {
         let dir = tempfile::tempdir().unwrap();
         let (from, to) = (dir.path().join("from"), dir.path().join("to"));
         fs::create_dir_all(from.join("base/1")).unwrap();
-        let begun = SystemTime::now();
+        let started = SystemTime::now();
         let write = |name: &str, text: &str, age: u64| {
             fs::write(from.join(name), text).unwrap();
-            let time = begun - Duration::from_secs(age);
+            let time = started - Duration::from_secs(age);
             fs::File::options().write(true).open(from.join(name)).unwrap().set_modified(time).unwrap();
         };
         for name in ["quiet", "base/1/written", "late", "gone"] {
             write(name, "old", 3600);
         }
         write("late", "old", 1);
-        assert_eq!(follow(&from, &to, Some(begun)).unwrap(), 12);
+        assert_eq!(sync_dir(&from, &to, Some(started)).unwrap(), 12);
         write("base/1/written", "new", 0);
-        // In the same instant as before, as far as its time says.
+        // Same modification time as before.
         write("late", "new", 1);
         fs::remove_file(from.join("gone")).unwrap();
-        assert_eq!(follow(&from, &to, None).unwrap(), 6);
+        assert_eq!(sync_dir(&from, &to, None).unwrap(), 6);
         let all = ["quiet", "base/1/written", "late", "gone"].map(|name| fs::read_to_string(to.join(name)).unwrap_or_default());
         assert_eq!(all, ["old", "new", "new", ""]);
-        assert_eq!(follow(&from, &to, None).unwrap(), 0, "all of it is there");
+        assert_eq!(sync_dir(&from, &to, None).unwrap(), 0, "all of it is there");
     }
 }

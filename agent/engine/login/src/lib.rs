@@ -1,7 +1,7 @@
 //! The login to PostgreSQL, in a crate of its own so that it is optimised in builds for tests, too.
 //!
-//! An `async fn` is compiled into the crate that calls it, and this one has 4096 rounds of a hash. Unoptimised they take half the time that
-//! a probe has for a new connection: on a busy machine healthy primaries would be replaced.
+//! An `async fn` is compiled into the calling crate, and this one runs 4096 hash rounds. Unoptimised, they take half of the
+//! connection probe's timeout, so healthy primaries would be replaced on a busy machine.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -10,15 +10,14 @@ use std::task::Poll;
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::{PgConnectOptions, PgConnection};
 
-/// sqlx gives way to other tasks after each five rounds, and each time the runtime asks the kernel for events: that costs more than the hash.
-/// So many of these steps are taken at once.
-const STEPS: usize = 16;
+/// sqlx yields every five hash rounds, and the runtime then polls the kernel, which costs more than the hashing.
+const POLLS_PER_YIELD: usize = 16;
 
 /// Opens a session. It has no deadline of its own.
 #[must_use]
 pub fn connect(options: &PgConnectOptions) -> Pin<Box<dyn Future<Output = Result<PgConnection, sqlx::Error>> + Send + '_>> {
     let mut login = Box::pin(options.connect());
     Box::pin(poll_fn(move |context| {
-        (0..STEPS).map(|_| login.as_mut().poll(context)).find(Poll::is_ready).unwrap_or(Poll::Pending)
+        (0..POLLS_PER_YIELD).map(|_| login.as_mut().poll(context)).find(Poll::is_ready).unwrap_or(Poll::Pending)
     }))
 }

@@ -8,13 +8,12 @@ use regent_access::address_rules::{Names, Rule};
 use crate::EngineError;
 use crate::mysql_family::session::{Call, PersistentConnection};
 
-/// The rule of one account.
 #[must_use]
 pub fn account_rule(user: &str, host: &str, is_locked: bool) -> Rule {
-    let is_open = matches!(host, "%" | "");
-    let networks = if is_open { Some(Network::everywhere()) } else { network(host).map(|one| vec![one]) };
+    let is_any_host = matches!(host, "%" | "");
+    let networks = if is_any_host { Some(Network::everywhere()) } else { network(host).map(|one| vec![one]) };
     // Privileges are not compared. An account for certain hosts beside one for all hosts presumably has different ones.
-    let terms = (!is_locked).then_some(usize::from(is_open));
+    let terms = (!is_locked).then_some(usize::from(is_any_host));
     let name = format!("the account '{}'@'{}'", user.escape_debug(), host.escape_debug());
     Rule::new(name, vec![if user.is_empty() { Names::All } else { Names::Only(vec![user.to_owned()]) }], networks, terms)
 }

@@ -4,59 +4,58 @@ use std::net::IpAddr;
 
 use super::lines::{Line, Word, lines};
 
-/// The first wrong ones are told.
-const TOLD: usize = 3;
+const MAX_REPORTED: usize = 3;
 
-/// What is wrong with lines of `pg_hba.conf`, by line; empty when nothing is.
+/// Returns the problems in a `pg_hba.conf`, with line numbers.
 pub(super) fn rules(text: &str) -> Vec<String> {
-    let all = lines(text);
-    if all.is_empty() {
+    let parsed = lines(text);
+    if parsed.is_empty() {
         return vec!["it contains no rule: to reject all clients, write `host all all all reject`".to_owned()];
     }
-    told(&all, line)
+    problems(&parsed, line)
 }
 
-/// The same for lines of `pg_ident.conf`.
+/// Returns the problems in a `pg_ident.conf`, with line numbers.
 pub(super) fn maps(text: &str) -> Vec<String> {
-    let of_regent = |line: &Line| line.fields.get(2)?.iter().find(|word| is_regents(&word.text)).map(owned);
-    told(&lines(text), |line| elsewhere(line).or_else(|| of_regent(line)))
+    let check_user = |line: &Line| line.fields.get(2)?.iter().find(|word| is_regent_account(&word.text)).map(reserved_message);
+    problems(&lines(text), |line| file_reference(line).or_else(|| check_user(line)))
 }
 
-/// What is wrong with one line of `pg_hba.conf`.
+/// Returns the problem in one line of `pg_hba.conf`, if any.
 pub(super) fn line(line: &Line) -> Option<String> {
-    elsewhere(line).or_else(|| rule(line))
+    file_reference(line).or_else(|| unsupported_rule(line))
 }
 
-fn told(all: &[Line], wrong: impl Fn(&Line) -> Option<String>) -> Vec<String> {
-    let wrong = |line: &Line| garbled(line).or_else(|| wrong(line));
-    all.iter().filter_map(|line| Some(format!("line {}: {}", line.number, wrong(line)?))).take(TOLD).collect()
+fn problems(lines: &[Line], check: impl Fn(&Line) -> Option<String>) -> Vec<String> {
+    let check = |line: &Line| invalid_utf8(line).or_else(|| check(line));
+    lines.iter().filter_map(|line| Some(format!("line {}: {}", line.number, check(line)?))).take(MAX_REPORTED).collect()
 }
 
-/// Names of a file in another character set would be other names.
-pub(super) fn garbled(line: &Line) -> Option<String> {
+/// In another character set, names would not match the intended ones.
+pub(super) fn invalid_utf8(line: &Line) -> Option<String> {
     let word = line.fields.iter().flatten().find(|word| word.text.contains(char::REPLACEMENT_CHARACTER))?;
     Some(format!("{}: this is not in UTF-8; write the file in UTF-8", word.text))
 }
 
-/// Other files may change, or be missing on another member, and nobody would look at them.
-pub(super) fn elsewhere(line: &Line) -> Option<String> {
+/// Referenced files could change or be missing on another member, and Regent would not check them.
+pub(super) fn file_reference(line: &Line) -> Option<String> {
     let first = line.fields.first()?.first()?;
     if first.text.starts_with("include") {
         return Some(format!("{}: other files are not read; write their lines here", first.text));
     }
-    let file = |word: &&Word| !word.quoted && word.text.len() > 1 && word.text.starts_with('@');
-    let found = line.fields.iter().flatten().find(file)?;
+    let is_file = |word: &&Word| !word.quoted && word.text.len() > 1 && word.text.starts_with('@');
+    let found = line.fields.iter().flatten().find(is_file)?;
     Some(format!("{}: other files are not read; write the names here", found.text))
 }
 
-fn rule(line: &Line) -> Option<String> {
-    let field = |place: usize| line.fields.get(place).map(Vec::as_slice).unwrap_or_default();
+fn unsupported_rule(line: &Line) -> Option<String> {
+    let field = |index: usize| line.fields.get(index).map(Vec::as_slice).unwrap_or_default();
     if field(1).iter().any(|word| word.text == "replication") {
-        let why = "physical replication is reserved for members, because commits wait for their acknowledgements";
-        return Some(format!("{why}; for a CDC consumer with a logical slot, name its database"));
+        let reason = "physical replication is reserved for members, because commits wait for their acknowledgements";
+        return Some(format!("{reason}; for a CDC consumer with a logical slot, name its database"));
     }
-    if let Some(word) = field(2).iter().find(|word| is_regents(&word.text)) {
-        return Some(owned(word));
+    if let Some(word) = field(2).iter().find(|word| is_regent_account(&word.text)) {
+        return Some(reserved_message(word));
     }
     if field(0).first().is_some_and(|kind| kind.text == "local") {
         return None;
@@ -65,35 +64,34 @@ fn rule(line: &Line) -> Option<String> {
     let has_mask = address.parse::<IpAddr>().is_ok();
     let method = line.fields.get(if has_mask { 5 } else { 4 })?.first()?.text.as_str();
     match method {
-        "trust" if !is_everywhere(address) => Some(format!(
+        "trust" if !is_any_address(address) => Some(format!(
             "trust for {address}: routed clients have the address of the router's member; use a method that \
              authenticates, or the address `all`"
         )),
         "ident" => Some("ident would query the router's member instead of the client: use another method".to_owned()),
-        "radius" if line.fields.iter().flatten().any(names_a_host) => {
+        "radius" if line.fields.iter().flatten().any(has_radius_host_name) => {
             Some("radiusservers: use IP addresses; the server loads no rules at all while a name does not resolve".to_owned())
         }
         _ => None,
     }
 }
 
-/// Of a list in quotes the server takes each part.
-fn names_a_host(word: &Word) -> bool {
+/// The server splits a quoted list at its commas.
+fn has_radius_host_name(word: &Word) -> bool {
     let list = word.text.strip_prefix("radiusservers=");
     list.is_some_and(|list| list.split(',').any(|server| server.trim().trim_matches('"').parse::<IpAddr>().is_err()))
 }
 
-/// Whether a rule for this address is one for all.
-pub(super) fn is_everywhere(address: &str) -> bool {
+pub(super) fn is_any_address(address: &str) -> bool {
     matches!(address, "all" | "0.0.0.0/0" | "::/0" | "::0/0")
 }
 
-pub(super) fn is_regents(name: &str) -> bool {
+pub(super) fn is_regent_account(name: &str) -> bool {
     let name = name.strip_prefix('+').unwrap_or(name);
     name == "regent" || name.starts_with("regent_")
 }
 
-fn owned(word: &Word) -> String {
+fn reserved_message(word: &Word) -> String {
     format!("{} is Regent's own account and has its own rules: remove it", word.text)
 }
 
@@ -102,8 +100,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_would_let_somebody_in_as_regent_or_past_its_routers_is_refused_by_line_and_name() {
-        for (line, says) in [
+    fn unsafe_rules_are_refused_with_line_number() {
+        for (line, expected) in [
             ("host replication all all md5", "physical replication"),
             ("host shop,replication all all md5", "physical replication"),
             ("host all regent all trust", "regent is Regent's own"),
@@ -116,15 +114,18 @@ mod tests {
             ("host @shops all all md5", "@shops: other files"),
             ("host all all all radius radiusservers=a.example radiussecrets=x", "use IP addresses"),
         ] {
-            let said = rules(&format!("# first\n{line}\n"));
-            assert!(said.len() == 1 && said[0].starts_with("line 2: ") && said[0].contains(says), "{line}: {said:?}");
+            let problems = rules(&format!("# first\n{line}\n"));
+            assert!(
+                problems.len() == 1 && problems[0].starts_with("line 2: ") && problems[0].contains(expected),
+                "{line}: {problems:?}"
+            );
         }
         assert!(maps("x root regent_m1\n")[0].contains("regent_m1 is"));
         assert!(maps("# M\u{fffd}ller\nx root M\u{fffd}ller\n")[0].starts_with("line 2: M\u{fffd}ller: this is not in UTF-8"));
     }
 
     #[test]
-    fn what_people_have_is_taken() {
+    fn typical_rules_are_accepted() {
         let good = "local all all peer map=ops\n\
             hostssl shop app all cert clientcert=verify-full map=names\n\
             host all legacy 10.0.0.0/8 md5\n\

@@ -7,68 +7,68 @@ use std::str::Chars;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Word {
     pub(super) text: String,
-    /// It begins with a quote: a name, whatever it reads.
+    /// A word that starts with a quote is always a name, never a keyword.
     pub(super) quoted: bool,
 }
 
-/// A line that says something.
+/// A logical line with at least one field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Line {
-    /// Its first one, from 1 on.
+    /// The number of its first physical line, starting at 1.
     pub(super) number: usize,
     pub(super) fields: Vec<Vec<Word>>,
 }
 
-/// Without comments and empty lines; one that ends in a backslash goes on in the next.
+/// Skips comments and empty lines. A trailing backslash continues a line.
 pub(super) fn lines(text: &str) -> Vec<Line> {
-    let (mut all, mut rest) = (Vec::new(), text.lines().enumerate());
+    let (mut parsed, mut rest) = (Vec::new(), text.lines().enumerate());
     while let Some((index, first)) = rest.next() {
-        let (mut whole, mut begun) = (first.to_owned(), 0);
-        while whole.len() > begun && whole.ends_with('\\') {
-            whole.pop();
-            begun = whole.len();
+        let (mut joined, mut segment_start) = (first.to_owned(), 0);
+        while joined.len() > segment_start && joined.ends_with('\\') {
+            joined.pop();
+            segment_start = joined.len();
             let Some((_, next)) = rest.next() else { break };
-            whole.push_str(next);
+            joined.push_str(next);
         }
-        let fields = fields(&whole);
+        let fields = fields(&joined);
         if !fields.is_empty() {
-            all.push(Line { number: index + 1, fields });
+            parsed.push(Line { number: index + 1, fields });
         }
     }
-    all
+    parsed
 }
 
 fn fields(line: &str) -> Vec<Vec<Word>> {
-    let (mut letters, mut all) = (line.chars().peekable(), Vec::new());
+    let (mut chars, mut fields) = (line.chars().peekable(), Vec::new());
     loop {
         let mut field = Vec::new();
-        while let Some((word, goes_on)) = word(&mut letters) {
+        while let Some((word, has_comma)) = next_word(&mut chars) {
             field.push(word);
-            if !goes_on {
+            if !has_comma {
                 break;
             }
         }
         if field.is_empty() {
-            return all;
+            return fields;
         }
-        all.push(field);
+        fields.push(field);
     }
 }
 
 /// The next word, and whether a comma ends it.
-fn word(letters: &mut Peekable<Chars<'_>>) -> Option<(Word, bool)> {
+fn next_word(chars: &mut Peekable<Chars<'_>>) -> Option<(Word, bool)> {
     let is_blank = |letter: &char| matches!(letter, ' ' | '\t' | '\r');
-    while letters.next_if(|letter| is_blank(letter) || *letter == ',').is_some() {}
-    let (mut word, mut goes_on) = (Word { text: String::new(), quoted: false }, false);
-    let (mut inside, mut was_quote, mut has_quotes) = (false, false, false);
-    while let Some(letter) = letters.next_if(|letter| inside || !is_blank(letter)) {
+    while chars.next_if(|letter| is_blank(letter) || *letter == ',').is_some() {}
+    let (mut word, mut has_comma) = (Word { text: String::new(), quoted: false }, false);
+    let (mut in_quotes, mut was_quote, mut has_quotes) = (false, false, false);
+    while let Some(letter) = chars.next_if(|letter| in_quotes || !is_blank(letter)) {
         match letter {
-            '#' if !inside => {
-                while letters.next().is_some() {}
+            '#' if !in_quotes => {
+                while chars.next().is_some() {}
                 break;
             }
-            ',' if !inside => {
-                goes_on = true;
+            ',' if !in_quotes => {
+                has_comma = true;
                 break;
             }
             _ => {}
@@ -77,28 +77,28 @@ fn word(letters: &mut Peekable<Chars<'_>>) -> Option<(Word, bool)> {
         if letter != '"' || was_quote {
             word.text.push(letter);
         }
-        was_quote = inside && letter == '"' && !was_quote;
+        was_quote = in_quotes && letter == '"' && !was_quote;
         if letter == '"' {
-            inside = !inside;
+            in_quotes = !in_quotes;
             has_quotes = true;
             word.quoted |= word.text.is_empty();
         }
     }
-    (has_quotes || !word.text.is_empty()).then_some((word, goes_on))
+    (has_quotes || !word.text.is_empty()).then_some((word, has_comma))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn said(text: &str) -> Vec<(usize, String)> {
+    fn tokenize(text: &str) -> Vec<(usize, String)> {
         let word = |word: &Word| if word.quoted { format!("'{}'", word.text) } else { word.text.clone() };
         let field = |field: &Vec<Word>| field.iter().map(word).collect::<Vec<_>>().join("+");
         lines(text).iter().map(|line| (line.number, line.fields.iter().map(field).collect::<Vec<_>>().join(" "))).collect()
     }
 
     #[test]
-    fn lines_are_read_as_the_server_reads_them() {
+    fn tokenizer_matches_the_server() {
         for (text, fields) in [
             ("host a,b , c d # e", "host a+b c d"),
             ("host a, b all", "host a+b all"),
@@ -106,8 +106,11 @@ mod tests {
             (r#""a""b" "#, "'a\"b'"),
             ("ho\\\nst all", "host all"),
         ] {
-            assert_eq!(said(text), [(1, fields.to_owned())], "{text}");
+            assert_eq!(tokenize(text), [(1, fields.to_owned())], "{text}");
         }
-        assert_eq!(said("# x\n\n  \nlocal all\\\n all peer\r\nhost\\"), [(4, "local all all peer".into()), (6, "host".into())]);
+        assert_eq!(
+            tokenize("# x\n\n  \nlocal all\\\n all peer\r\nhost\\"),
+            [(4, "local all all peer".into()), (6, "host".into())]
+        );
     }
 }

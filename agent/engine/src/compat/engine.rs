@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use regent_core::{EngineKind, MemberId, Position};
-use regent_supervisor::protocol::{Ask, Job, Start, StopMode};
+use regent_supervisor::protocol::{Job, Rpc, Start, StopMode};
 
 use crate::traits::{self, DatabaseEngine};
 use crate::{
-    Attached, Certificate, Contents, Demoted, Donor, EngineError, ExternalServer, Fault, Held, Heritage, Host, MajorUpgrade,
-    Parts, Passwords, Place, READ_LOG, Renewal, ReplicationTls, Secret, Shown, Status, Stored, SyncRule, TemporaryOps, Upstream,
-    UserAccounts, Writer, postgres,
+    ArchivedLog, Attached, Certificate, Contents, Demoted, Donor, EngineError, ExternalServer, Fault, FrozenState, Host,
+    LOG_SCAN_TIMEOUT, MajorUpgrade, Parts, PasswordReset, Passwords, ReplicationTls, Secret, ServerChain, SourceEndpoint,
+    SourceProfile, Status, SyncRule, TemporaryOps, Upstream, UserAccounts, Writer, postgres,
 };
 
 /// All of [`traits`] in one trait. Each method is documented there.
@@ -25,15 +25,15 @@ pub trait Engine: Send + Sync {
     fn note_acknowledge(&self, _acknowledge: regent_core::settings::Acknowledge) {}
     fn start(&self) -> Start;
     async fn start_behind(&self, host: &dyn Host, start: Start, _successor: &Position) -> Result<(), EngineError> {
-        host.ask(Ask::Start(start), READ_LOG).await.map(drop)
+        host.ask(Rpc::Start(start), LOG_SCAN_TIMEOUT).await.map(drop)
     }
-    fn renew(&self, made: &Secret) -> Renewal;
+    fn renew(&self, generated: &Secret) -> PasswordReset;
     fn passwords(&self) -> &dyn Passwords;
     fn people(&self) -> &dyn UserAccounts;
     fn stop_mode(&self) -> StopMode;
     async fn initialise(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError>;
-    async fn adopt(&self, host: &dyn Host, members: &[MemberId], old: &Heritage) -> Result<(), EngineError>;
-    async fn give_back(&self, host: &dyn Host, old: &Heritage) -> Result<(), EngineError>;
+    async fn adopt(&self, host: &dyn Host, members: &[MemberId], old: &SourceProfile) -> Result<(), EngineError>;
+    async fn give_back(&self, host: &dyn Host, old: &SourceProfile) -> Result<(), EngineError>;
     async fn reclone(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError>;
     async fn rewind(&self, _host: &dyn Host, _donor: &Donor) -> Result<(), EngineError> {
         Err(EngineError::new("rewind", Fault::Server, "this engine does not support rewind"))
@@ -53,17 +53,17 @@ pub trait Engine: Send + Sync {
     fn successor(&self) -> Option<&dyn MajorUpgrade> {
         None
     }
-    fn outside(&self, _place: &Place) -> Option<Box<dyn ExternalServer>> {
+    fn outside(&self, _source: &SourceEndpoint) -> Option<Box<dyn ExternalServer>> {
         None
     }
-    fn logical(&self, _place: &Place, _cluster_id: &str) -> Option<postgres::Logical> {
+    fn logical(&self, _source: &SourceEndpoint, _cluster_id: &str) -> Option<postgres::LogicalMigration> {
         None
     }
     async fn recover(&self, host: &dyn Host, deadline: Duration) -> Result<(), EngineError> {
         let _ = (host, deadline);
         Ok(())
     }
-    fn heed(&self, _last_words: &str) {}
+    fn heed(&self, _exit_output: &str) {}
     async fn assist(&self, _host: &dyn Host, _source: Option<(&str, u16)>) -> Result<bool, EngineError> {
         Ok(false)
     }
@@ -74,7 +74,7 @@ pub trait Engine: Send + Sync {
     async fn review(&self, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
-    async fn shown(&self, host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError>;
+    async fn shown(&self, host: &dyn Host, deadline: Duration) -> Result<ServerChain, EngineError>;
     async fn renew_certificate(&self, _host: &dyn Host, _new: Certificate, _deadline: Duration) -> Result<(), EngineError> {
         Err(EngineError::new("renew the server's certificate", Fault::Refused, "this engine generates its own"))
     }
@@ -87,23 +87,23 @@ pub trait Engine: Send + Sync {
         self.probe_connect(deadline).await
     }
     async fn probe_write(&self, deadline: Duration) -> Result<(), EngineError>;
-    async fn freeze(&self, host: &dyn Host, reach: Option<&Position>, deadline: Duration) -> Result<Held, EngineError>;
+    async fn freeze(&self, host: &dyn Host, reach: Option<&Position>, deadline: Duration) -> Result<FrozenState, EngineError>;
     async fn follow(&self, upstream: &Upstream, deadline: Duration) -> Result<(), EngineError>;
     async fn pass_timelines(&self, _host: &dyn Host, _next: u32, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
-    async fn tend_archive(&self, _host: &dyn Host, _deadline: Duration) -> Result<postgres::Archiving, EngineError> {
-        Ok(postgres::Archiving::default())
+    async fn tend_archive(&self, _host: &dyn Host, _deadline: Duration) -> Result<postgres::ArchiveReport, EngineError> {
+        Ok(postgres::ArchiveReport::default())
     }
-    async fn keep_log(&self, _stored: Option<&Stored>, _deadline: Duration) -> Result<(), EngineError> {
+    async fn keep_log(&self, _archived: Option<&ArchivedLog>, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
     fn want_changes(&self, _wanted: bool) {}
-    async fn changes(&self, _deadline: Duration) -> Result<Option<postgres::Changes>, EngineError> {
+    async fn changes(&self, _deadline: Duration) -> Result<Option<postgres::CdcHealth>, EngineError> {
         Ok(None)
     }
-    async fn tend_clients(&self, _host: &dyn Host, _deadline: Duration) -> Result<postgres::Admission, EngineError> {
-        Ok(postgres::Admission::default())
+    async fn tend_clients(&self, _host: &dyn Host, _deadline: Duration) -> Result<postgres::ClientRulesStatus, EngineError> {
+        Ok(postgres::ClientRulesStatus::default())
     }
     async fn promote(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError>;
     async fn demote(&self, deadline: Duration) -> Result<Demoted, EngineError>;
@@ -121,8 +121,8 @@ pub trait Engine: Send + Sync {
     async fn record_events(&self, _deadline: Duration) -> Result<(), EngineError> {
         Err(EngineError::unsupported("record events"))
     }
-    async fn counts(&self, _sizes: bool, _deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {
-        Ok(regent_core::counts::Counts::default())
+    async fn counts(&self, _sizes: bool, _deadline: Duration) -> Result<regent_core::counts::ServerCounters, EngineError> {
+        Ok(regent_core::counts::ServerCounters::default())
     }
     async fn end_dead_clients(&self, _deadline: Duration) -> Result<(), EngineError> {
         Err(EngineError::unsupported("end dead clients"))
@@ -133,7 +133,7 @@ pub trait Engine: Send + Sync {
     async fn takes_origins(&self, _member: MemberId, _at: (&str, u16), _deadline: Duration) -> Result<bool, EngineError> {
         Ok(false)
     }
-    async fn keep_places(&self, _outside: usize, _deadline: Duration) -> Result<(), EngineError> {
+    async fn keep_places(&self, _disconnected: usize, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
     async fn delay_commits(&self, _delay: Duration, _deadline: Duration) -> Result<(), EngineError> {
@@ -144,7 +144,7 @@ pub trait Engine: Send + Sync {
     async fn exclude(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError>;
     async fn include(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError>;
     fn disconnect(&self) {}
-    async fn hand_on(&self, _runs_on: bool, _deadline: Duration) -> Result<(), EngineError> {
+    async fn hand_on(&self, _keeps_running: bool, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
     async fn prepare_stop(&self, deadline: Duration) -> Result<(), EngineError>;
@@ -170,8 +170,8 @@ impl<T: DatabaseEngine + Parts> Engine for T {
     async fn start_behind(&self, host: &dyn Host, start: Start, successor: &Position) -> Result<(), EngineError> {
         traits::Lifecycle::start_behind(self, host, start, successor).await
     }
-    fn renew(&self, made: &Secret) -> Renewal {
-        traits::Accounts::renew(self, made)
+    fn renew(&self, generated: &Secret) -> PasswordReset {
+        traits::Accounts::renew(self, generated)
     }
     fn passwords(&self) -> &dyn Passwords {
         traits::Accounts::passwords(self)
@@ -185,10 +185,10 @@ impl<T: DatabaseEngine + Parts> Engine for T {
     async fn initialise(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError> {
         traits::Lifecycle::initialise(self, host, members).await
     }
-    async fn adopt(&self, host: &dyn Host, members: &[MemberId], old: &Heritage) -> Result<(), EngineError> {
+    async fn adopt(&self, host: &dyn Host, members: &[MemberId], old: &SourceProfile) -> Result<(), EngineError> {
         traits::Import::adopt(self, host, members, old).await
     }
-    async fn give_back(&self, host: &dyn Host, old: &Heritage) -> Result<(), EngineError> {
+    async fn give_back(&self, host: &dyn Host, old: &SourceProfile) -> Result<(), EngineError> {
         traits::Import::give_back(self, host, old).await
     }
     async fn reclone(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
@@ -221,18 +221,18 @@ impl<T: DatabaseEngine + Parts> Engine for T {
     fn successor(&self) -> Option<&dyn MajorUpgrade> {
         traits::Backup::successor(self)
     }
-    fn outside(&self, place: &Place) -> Option<Box<dyn ExternalServer>> {
-        traits::Import::outside(self, place)
+    fn outside(&self, source: &SourceEndpoint) -> Option<Box<dyn ExternalServer>> {
+        traits::Import::outside(self, source)
     }
-    fn logical(&self, place: &Place, cluster_id: &str) -> Option<postgres::Logical> {
-        traits::Import::logical(self, place, cluster_id)
+    fn logical(&self, source: &SourceEndpoint, cluster_id: &str) -> Option<postgres::LogicalMigration> {
+        traits::Import::logical(self, source, cluster_id)
     }
     async fn recover(&self, host: &dyn Host, deadline: Duration) -> Result<(), EngineError> {
         traits::Lifecycle::recover(self, host, deadline).await
     }
-    fn heed(&self, last_words: &str) {
+    fn heed(&self, exit_output: &str) {
         let Some(engine) = self.wal_recovery() else { return };
-        engine.heed(last_words);
+        engine.heed(exit_output);
     }
     async fn assist(&self, host: &dyn Host, source: Option<(&str, u16)>) -> Result<bool, EngineError> {
         let Some(engine) = self.wal_recovery() else { return Ok(false) };
@@ -250,7 +250,7 @@ impl<T: DatabaseEngine + Parts> Engine for T {
     async fn review(&self, deadline: Duration) -> Result<(), EngineError> {
         traits::Health::review(self, deadline).await
     }
-    async fn shown(&self, host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError> {
+    async fn shown(&self, host: &dyn Host, deadline: Duration) -> Result<ServerChain, EngineError> {
         traits::Tls::shown(self, host, deadline).await
     }
     async fn renew_certificate(&self, host: &dyn Host, new: Certificate, deadline: Duration) -> Result<(), EngineError> {
@@ -271,7 +271,7 @@ impl<T: DatabaseEngine + Parts> Engine for T {
     async fn probe_write(&self, deadline: Duration) -> Result<(), EngineError> {
         traits::Health::probe_write(self, deadline).await
     }
-    async fn freeze(&self, host: &dyn Host, reach: Option<&Position>, deadline: Duration) -> Result<Held, EngineError> {
+    async fn freeze(&self, host: &dyn Host, reach: Option<&Position>, deadline: Duration) -> Result<FrozenState, EngineError> {
         traits::Replication::freeze(self, host, reach, deadline).await
     }
     async fn follow(&self, upstream: &Upstream, deadline: Duration) -> Result<(), EngineError> {
@@ -281,23 +281,23 @@ impl<T: DatabaseEngine + Parts> Engine for T {
         let Some(engine) = self.wal_recovery() else { return Ok(()) };
         engine.pass_timelines(host, next, deadline).await
     }
-    async fn tend_archive(&self, host: &dyn Host, deadline: Duration) -> Result<postgres::Archiving, EngineError> {
-        let Some(engine) = self.wal_retention() else { return Ok(postgres::Archiving::default()) };
+    async fn tend_archive(&self, host: &dyn Host, deadline: Duration) -> Result<postgres::ArchiveReport, EngineError> {
+        let Some(engine) = self.wal_retention() else { return Ok(postgres::ArchiveReport::default()) };
         engine.tend_archive(host, deadline).await
     }
-    async fn keep_log(&self, stored: Option<&Stored>, deadline: Duration) -> Result<(), EngineError> {
-        traits::Backup::keep_log(self, stored, deadline).await
+    async fn keep_log(&self, archived: Option<&ArchivedLog>, deadline: Duration) -> Result<(), EngineError> {
+        traits::Backup::keep_log(self, archived, deadline).await
     }
     fn want_changes(&self, wanted: bool) {
         let Some(engine) = self.wal_retention() else { return };
         engine.want_changes(wanted);
     }
-    async fn changes(&self, deadline: Duration) -> Result<Option<postgres::Changes>, EngineError> {
+    async fn changes(&self, deadline: Duration) -> Result<Option<postgres::CdcHealth>, EngineError> {
         let Some(engine) = self.wal_retention() else { return Ok(None) };
         engine.changes(deadline).await
     }
-    async fn tend_clients(&self, host: &dyn Host, deadline: Duration) -> Result<postgres::Admission, EngineError> {
-        let Some(engine) = self.client_control() else { return Ok(postgres::Admission::default()) };
+    async fn tend_clients(&self, host: &dyn Host, deadline: Duration) -> Result<postgres::ClientRulesStatus, EngineError> {
+        let Some(engine) = self.client_control() else { return Ok(postgres::ClientRulesStatus::default()) };
         engine.tend_clients(host, deadline).await
     }
     async fn promote(&self, rule: &SyncRule, deadline: Duration) -> Result<(), EngineError> {
@@ -325,7 +325,7 @@ impl<T: DatabaseEngine + Parts> Engine for T {
         let Some(engine) = self.binlog_replication() else { return Ok(()) };
         engine.record_events(deadline).await
     }
-    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {
+    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::ServerCounters, EngineError> {
         traits::Health::counts(self, sizes, deadline).await
     }
     async fn end_dead_clients(&self, deadline: Duration) -> Result<(), EngineError> {
@@ -347,9 +347,9 @@ impl<T: DatabaseEngine + Parts> Engine for T {
         let Some(engine) = self.proxy_protocol() else { return Ok(false) };
         engine.takes_origins(member, at, deadline).await
     }
-    async fn keep_places(&self, outside: usize, deadline: Duration) -> Result<(), EngineError> {
+    async fn keep_places(&self, disconnected: usize, deadline: Duration) -> Result<(), EngineError> {
         let Some(engine) = self.binlog_replication() else { return Ok(()) };
-        engine.keep_places(outside, deadline).await
+        engine.keep_places(disconnected, deadline).await
     }
     async fn delay_commits(&self, delay: Duration, deadline: Duration) -> Result<(), EngineError> {
         let Some(engine) = self.binlog_replication() else { return Ok(()) };
@@ -370,9 +370,9 @@ impl<T: DatabaseEngine + Parts> Engine for T {
     fn disconnect(&self) {
         traits::Lifecycle::disconnect(self)
     }
-    async fn hand_on(&self, runs_on: bool, deadline: Duration) -> Result<(), EngineError> {
+    async fn hand_on(&self, keeps_running: bool, deadline: Duration) -> Result<(), EngineError> {
         let Some(engine) = self.binlog_replication() else { return Ok(()) };
-        engine.hand_on(runs_on, deadline).await
+        engine.hand_on(keeps_running, deadline).await
     }
     async fn prepare_stop(&self, deadline: Duration) -> Result<(), EngineError> {
         traits::Lifecycle::prepare_stop(self, deadline).await

@@ -5,24 +5,24 @@ use std::time::Duration;
 
 use regent_core::EngineKind;
 
-use super::Access;
+use super::SocketLogin;
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::copy::{NO_VIEW, qualified};
 use crate::mysql_family::dump::log_status;
 use crate::mysql_family::session::{Call, Row, Session, Target, literal};
 
-/// Some of the questions look at every table.
-const LIMIT: Duration = Duration::from_secs(300);
+/// Some of the queries inspect every table.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Lists are cut: one message has room for some names only.
-const MANY: usize = 1000;
+/// Lists are truncated, because a message shows only a few names.
+const MAX_NAMES: usize = 1000;
 
-/// A setting that somebody has given the server.
+/// A server variable that was set explicitly.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ExplicitSetting {
     pub(super) name: String,
     pub(super) value: String,
-    /// While the server ran: it is written nowhere.
+    /// Changed while the server was running, and not persisted.
     pub(super) at_run_time: bool,
 }
 
@@ -31,7 +31,7 @@ pub(super) struct ExplicitSetting {
 pub(super) struct Plugin {
     pub(super) name: String,
     pub(super) library: String,
-    /// By `INSTALL PLUGIN`: the data know of it.
+    /// Registered in the data directory by `INSTALL PLUGIN`.
     pub(super) installed: bool,
 }
 
@@ -43,56 +43,56 @@ pub(super) struct Login {
     pub(super) plugin: String,
 }
 
-/// Everything. Lists are of names, as people know them.
+/// The results of all preflight queries. The lists hold display names.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Facts {
     pub(super) variables: BTreeMap<String, String>,
-    pub(super) given: Vec<ExplicitSetting>,
+    pub(super) explicit: Vec<ExplicitSetting>,
     /// Variables that a session can set for itself (MySQL).
-    pub(super) of_sessions: BTreeSet<String>,
+    pub(super) session_vars: BTreeSet<String>,
     pub(super) plugins: Vec<Plugin>,
     pub(super) logins: Vec<Login>,
     pub(super) databases: Vec<String>,
     pub(super) tables: u64,
-    /// Each with its engine.
+    /// Table names, each with its storage engine.
     pub(super) not_innodb: Vec<String>,
     pub(super) without_key: Vec<String>,
     /// Period columns of tables that are versioned by transaction ID.
     pub(super) by_transaction_id: Vec<String>,
-    pub(super) outside: Vec<String>,
+    /// Tablespaces outside the data directory.
+    pub(super) external_files: Vec<String>,
     pub(super) encrypted: Vec<String>,
-    pub(super) prepared: u64,
-    /// Servers that this one follows, or once did: they are configured.
+    pub(super) prepared_xa: u64,
+    /// All configured replication sources, including stopped ones.
     pub(super) sources: Vec<String>,
-    /// Those that it receives from now.
-    pub(super) receives: Vec<String>,
-    /// GTIDs of all that is here, applied or not (MySQL).
+    /// The sources whose receiver is running.
+    pub(super) active_sources: Vec<String>,
+    /// Executed and received GTIDs (MySQL).
     pub(super) gtids: Vec<String>,
-    /// Who reads its history.
-    pub(super) followers: Vec<String>,
-    /// Options by which its binary log leaves databases out; no variable tells them.
+    /// The clients that read its binlog.
+    pub(super) replicas: Vec<String>,
+    /// Binlog database filters. No variable shows them.
     pub(super) filters: Vec<String>,
-    /// Accounts that pass the fences.
-    pub(super) above_fences: Vec<String>,
+    /// Accounts with a privilege that bypasses fencing.
+    pub(super) bypass_accounts: Vec<String>,
 }
 
-/// Not people's own.
-const SYSTEM: &str = "('mysql','information_schema','performance_schema','sys')";
+const SYSTEM_SCHEMAS: &str = "('mysql','information_schema','performance_schema','sys')";
 
-const MYSQL_GIVEN: &str = "SELECT i.VARIABLE_NAME AS name, g.VARIABLE_VALUE AS value, i.VARIABLE_SOURCE AS source \
+const MYSQL_EXPLICIT: &str = "SELECT i.VARIABLE_NAME AS name, g.VARIABLE_VALUE AS value, i.VARIABLE_SOURCE AS source \
     FROM performance_schema.variables_info i JOIN performance_schema.global_variables g ON g.VARIABLE_NAME = i.VARIABLE_NAME \
     WHERE i.VARIABLE_SOURCE <> 'COMPILED'";
-/// The running server's own list has those that were persisted since its start as changed at run time.
+/// `variables_info` shows variables that were persisted since the server's start as runtime changes.
 const MYSQL_PERSISTED: &str =
     "SELECT VARIABLE_NAME AS name, VARIABLE_VALUE AS value, 'PERSISTED' AS source FROM performance_schema.persisted_variables";
-const MYSQL_OF_SESSIONS: &str = "SELECT VARIABLE_NAME AS name FROM performance_schema.variables_by_thread WHERE THREAD_ID = (SELECT THREAD_ID FROM performance_schema.threads \
+const MYSQL_SESSION_VARS: &str = "SELECT VARIABLE_NAME AS name FROM performance_schema.variables_by_thread WHERE THREAD_ID = (SELECT THREAD_ID FROM performance_schema.threads \
     WHERE PROCESSLIST_ID = CONNECTION_ID())";
-const MARIADB_GIVEN: &str = "SELECT LOWER(VARIABLE_NAME) AS name, GLOBAL_VALUE AS value, GLOBAL_VALUE_ORIGIN AS source \
+const MARIADB_EXPLICIT: &str = "SELECT LOWER(VARIABLE_NAME) AS name, GLOBAL_VALUE AS value, GLOBAL_VALUE_ORIGIN AS source \
     FROM information_schema.SYSTEM_VARIABLES WHERE GLOBAL_VALUE_ORIGIN NOT IN ('COMPILE-TIME', 'AUTO')";
 
-const MYSQL_OUTSIDE: &str = "SELECT FILE_NAME AS name FROM information_schema.FILES \
+const MYSQL_EXTERNAL: &str = "SELECT FILE_NAME AS name FROM information_schema.FILES \
     WHERE FILE_TYPE = 'TABLESPACE' AND (FILE_NAME LIKE '/%' OR FILE_NAME LIKE '../%')";
-const MARIADB_OUTSIDE: &str = "SELECT FILENAME AS name FROM information_schema.INNODB_SYS_TABLESPACES \
+const MARIADB_EXTERNAL: &str = "SELECT FILENAME AS name FROM information_schema.INNODB_SYS_TABLESPACES \
     WHERE FILENAME LIKE '/%' AND NAME NOT LIKE 'innodb\\_%'";
 const MYSQL_ENCRYPTED: &str = "SELECT NAME AS name FROM information_schema.INNODB_TABLESPACES WHERE ENCRYPTION = 'Y'";
 const MARIADB_ENCRYPTED: &str = "SELECT NAME AS name FROM information_schema.INNODB_TABLESPACES_ENCRYPTION WHERE ENCRYPTION_SCHEME <> 0 AND MIN_KEY_VERSION > 0";
@@ -100,113 +100,112 @@ const MARIADB_ENCRYPTED: &str = "SELECT NAME AS name FROM information_schema.INN
 const MYSQL_SOURCES: &str = "SELECT HOST AS name FROM performance_schema.replication_connection_configuration \
     WHERE HOST <> '' AND CHANNEL_NAME NOT LIKE 'group_replication%'";
 
-const MYSQL_RECEIVES: &str = "SELECT c.HOST AS name FROM performance_schema.replication_connection_configuration c \
+const MYSQL_ACTIVE_SOURCES: &str = "SELECT c.HOST AS name FROM performance_schema.replication_connection_configuration c \
     JOIN performance_schema.replication_connection_status s ON s.CHANNEL_NAME = c.CHANNEL_NAME \
     WHERE c.HOST <> '' AND c.CHANNEL_NAME NOT LIKE 'group_replication%' AND s.SERVICE_STATE = 'ON'";
 
-/// The list of variables cuts long values.
+/// `SHOW VARIABLES` truncates long values.
 const MYSQL_EXECUTED: &str = "SELECT @@GLOBAL.gtid_executed AS name";
 const MYSQL_RECEIVED: &str = "SELECT RECEIVED_TRANSACTION_SET AS name FROM performance_schema.replication_connection_status \
     WHERE CHANNEL_NAME NOT LIKE 'group_replication%'";
 
-/// What an account may that passes `read_only`, `offline_mode` or `init_connect`.
-const BEYOND: &str =
+/// These bypass `read_only`, `offline_mode` or `init_connect`.
+const BYPASS_PRIVILEGES: &str =
     "('SUPER','CONNECTION_ADMIN','SYSTEM_VARIABLES_ADMIN','CONNECTION ADMIN','READ_ONLY ADMIN','READ ONLY ADMIN')";
 
-// === impl Facts ===
-
 impl Facts {
-    pub(super) async fn read(kind: EngineKind, access: &Access) -> Result<Self, EngineError> {
-        let call = Call::new("query the old server", LIMIT);
-        let socket = access.directory.join(&access.socket);
-        let target = Target::new("localhost", 3306, &access.user, &access.password).by_socket(&socket);
+    pub(super) async fn read(kind: EngineKind, login: &SocketLogin) -> Result<Self, EngineError> {
+        let call = Call::new("query the old server", QUERY_TIMEOUT);
+        let socket = login.directory.join(&login.socket);
+        let target = Target::new("localhost", 3306, &login.user, &login.password).with_socket(&socket);
         // On a socket `caching_sha2_password` expects the plain password at the first login, and sqlx sends that only over TLS.
-        let target =
-            if kind == EngineKind::Mysql && !access.password.reveal().is_empty() { target } else { target.without_tls() };
-        let mut session = target.connect(&call).await.map_err(|failed| closed(failed.error, &access.user))?;
+        let target = if kind == EngineKind::Mysql && !login.password.reveal().is_empty() { target } else { target.without_tls() };
+        let mut session = target.connect(&call).await.map_err(|failed| explain_login(failed.error, &login.user))?;
         let mut bare = target.bare().connect(&call).await?;
-        let facts = Self::ask(kind, &mut session, &mut bare, call).await?;
-        let prepared = FactReader { session: &mut session, call }.rows("XA RECOVER").await?.len() as u64;
-        Ok(Self { prepared, ..facts })
+        let facts = Self::query(kind, &mut session, &mut bare, call).await?;
+        let prepared_xa = FactReader { session: &mut session, call }.rows("XA RECOVER").await?.len() as u64;
+        Ok(Self { prepared_xa, ..facts })
     }
 
-    /// The same by any sessions, but for prepared transactions, which a server that goes on decides; `bare` has set nothing.
-    pub(super) async fn ask(
+    /// Reads the facts over existing sessions; `bare` must have set no variable. Skips prepared transactions, because a server
+    /// that keeps running resolves them.
+    pub(super) async fn query(
         kind: EngineKind,
         session: &mut Session,
         bare: &mut Session,
         call: Call,
     ) -> Result<Self, EngineError> {
-        let mut asker = FactReader { session, call };
+        let mut reader = FactReader { session, call };
         let is_mysql = kind == EngineKind::Mysql;
         let pick = |mysql, mariadb| if is_mysql { mysql } else { mariadb };
-        let variables = asker.rows("SHOW GLOBAL VARIABLES").await?;
-        let mut given = bare.rows(&call, pick(MYSQL_GIVEN, MARIADB_GIVEN)).await?;
-        let mut of_sessions = BTreeSet::new();
+        let variables = reader.rows("SHOW GLOBAL VARIABLES").await?;
+        let mut explicit = bare.rows(&call, pick(MYSQL_EXPLICIT, MARIADB_EXPLICIT)).await?;
+        let mut session_vars = BTreeSet::new();
         if is_mysql {
-            given.extend(bare.rows(&call, MYSQL_PERSISTED).await?);
-            of_sessions.extend(asker.names(MYSQL_OF_SESSIONS).await?);
+            explicit.extend(bare.rows(&call, MYSQL_PERSISTED).await?);
+            session_vars.extend(reader.names(MYSQL_SESSION_VARS).await?);
         }
-        let installed = asker.names("SELECT name FROM mysql.plugin").await?;
-        let plugins = asker
+        let installed = reader.names("SELECT name FROM mysql.plugin").await?;
+        let plugins = reader
             .rows(
                 "SELECT PLUGIN_NAME AS name, PLUGIN_LIBRARY AS so FROM information_schema.PLUGINS \
                  WHERE PLUGIN_LIBRARY IS NOT NULL AND PLUGIN_STATUS = 'ACTIVE'",
             )
             .await?;
-        let logins = asker.rows("SELECT user AS user, host AS host, plugin AS plugin FROM mysql.user").await?;
-        let databases = format!("SELECT SCHEMA_NAME AS name FROM information_schema.SCHEMATA WHERE SCHEMA_NAME NOT IN {SYSTEM}");
-        let people = format!(
-            "FROM information_schema.TABLES t WHERE t.TABLE_TYPE IN ('BASE TABLE', 'SYSTEM VERSIONED') AND t.TABLE_SCHEMA NOT IN {SYSTEM}"
+        let logins = reader.rows("SELECT user AS user, host AS host, plugin AS plugin FROM mysql.user").await?;
+        let databases =
+            format!("SELECT SCHEMA_NAME AS name FROM information_schema.SCHEMATA WHERE SCHEMA_NAME NOT IN {SYSTEM_SCHEMAS}");
+        let user_tables = format!(
+            "FROM information_schema.TABLES t WHERE t.TABLE_TYPE IN ('BASE TABLE', 'SYSTEM VERSIONED') AND t.TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS}"
         );
         let name = "CONCAT(t.TABLE_SCHEMA, '.', t.TABLE_NAME)";
-        let others = format!(
-            "SELECT CONCAT({name}, ' (', COALESCE(t.ENGINE, 'broken'), ')') AS name {people} AND COALESCE(t.ENGINE, '') <> 'InnoDB'"
+        let not_innodb = format!(
+            "SELECT CONCAT({name}, ' (', COALESCE(t.ENGINE, 'broken'), ')') AS name {user_tables} AND COALESCE(t.ENGINE, '') <> 'InnoDB'"
         );
         let keyless = format!(
-            "SELECT {name} AS name {people} AND NOT EXISTS (SELECT 1 FROM information_schema.TABLE_CONSTRAINTS c \
+            "SELECT {name} AS name {user_tables} AND NOT EXISTS (SELECT 1 FROM information_schema.TABLE_CONSTRAINTS c \
              WHERE c.TABLE_SCHEMA = t.TABLE_SCHEMA AND c.TABLE_NAME = t.TABLE_NAME AND c.CONSTRAINT_TYPE IN ('PRIMARY KEY', 'UNIQUE'))"
         );
-        let above = format!(
-            "SELECT GRANTEE AS name FROM information_schema.USER_PRIVILEGES WHERE PRIVILEGE_TYPE IN {BEYOND} \
+        let bypassing = format!(
+            "SELECT GRANTEE AS name FROM information_schema.USER_PRIVILEGES WHERE PRIVILEGE_TYPE IN {BYPASS_PRIVILEGES} \
              AND GRANTEE NOT LIKE '\\'mysql.%' AND GRANTEE NOT IN ('\\'root\\'@\\'localhost\\'', '\\'mysql\\'@\\'localhost\\'', '\\'mariadb.sys\\'@\\'localhost\\'') GROUP BY GRANTEE"
         );
-        let followers = format!(
+        let replicas = format!(
             "SELECT CONCAT(USER, ' from ', HOST) AS name FROM {} WHERE COMMAND LIKE 'Binlog Dump%'",
             pick("performance_schema.processlist", "information_schema.PROCESSLIST")
         );
-        let (sources, receives) = asker.sources(is_mysql).await?;
+        let (sources, active_sources) = reader.sources(is_mysql).await?;
         let mut gtids = Vec::new();
         for sql in [MYSQL_EXECUTED, MYSQL_RECEIVED].into_iter().filter(|_| is_mysql) {
-            gtids.extend(asker.names(sql).await?);
+            gtids.extend(reader.names(sql).await?);
         }
         Ok(Self {
             variables: variables
                 .iter()
                 .map(|row| (row.text("Variable_name").to_lowercase(), row.text("Value").to_owned()))
                 .collect(),
-            given: given.iter().map(ExplicitSetting::read).collect(),
-            of_sessions,
+            explicit: explicit.iter().map(ExplicitSetting::read).collect(),
+            session_vars,
             plugins: plugins.iter().map(|row| Plugin::read(row, &installed)).collect(),
             logins: logins.iter().map(Login::read).collect(),
-            databases: asker.names(&databases).await?,
-            tables: asker.count(&format!("SELECT COUNT(*) AS number {people}")).await?,
-            not_innodb: asker.names(&others).await?,
-            without_key: asker.names(&keyless).await?,
-            by_transaction_id: versioned_by_transaction_id(asker.session, &call).await?,
-            outside: asker.names(pick(MYSQL_OUTSIDE, MARIADB_OUTSIDE)).await?,
-            encrypted: asker.names(pick(MYSQL_ENCRYPTED, MARIADB_ENCRYPTED)).await?,
-            prepared: 0,
+            databases: reader.names(&databases).await?,
+            tables: reader.count(&format!("SELECT COUNT(*) AS number {user_tables}")).await?,
+            not_innodb: reader.names(&not_innodb).await?,
+            without_key: reader.names(&keyless).await?,
+            by_transaction_id: versioned_by_transaction_id(reader.session, &call).await?,
+            external_files: reader.names(pick(MYSQL_EXTERNAL, MARIADB_EXTERNAL)).await?,
+            encrypted: reader.names(pick(MYSQL_ENCRYPTED, MARIADB_ENCRYPTED)).await?,
+            prepared_xa: 0,
             sources,
-            receives,
+            active_sources,
             gtids,
-            followers: asker.names(&followers).await?,
-            filters: asker.filters(kind).await?,
-            above_fences: asker.names(&above).await?,
+            replicas: reader.names(&replicas).await?,
+            filters: reader.filters(kind).await?,
+            bypass_accounts: reader.names(&bypassing).await?,
         })
     }
 
-    /// A variable of the server's; empty where it has none of that name.
+    /// Empty if the server has no such variable.
     pub(super) fn variable(&self, name: &str) -> &str {
         self.variables.get(name).map_or("", String::as_str)
     }
@@ -221,45 +220,44 @@ struct FactReader<'a> {
     call: Call,
 }
 
-// === impl FactReader ===
-
 impl FactReader<'_> {
     async fn rows(&mut self, sql: &str) -> Result<Vec<Row>, EngineError> {
         self.session.rows(&self.call, sql).await.map_err(|failed| match failed.fault() {
-            Fault::Denied => lacks_rights(failed.error),
+            Fault::Denied => missing_privileges(failed.error),
             _ => failed.error,
         })
     }
 
     async fn names(&mut self, sql: &str) -> Result<Vec<String>, EngineError> {
         let rows = self.rows(sql).await?;
-        Ok(rows.iter().take(MANY).map(|row| row.text("name").to_owned()).collect())
+        Ok(rows.iter().take(MAX_NAMES).map(|row| row.text("name").to_owned()).collect())
     }
 
-    /// Those that are configured, and those whose receiver runs.
+    /// Returns the configured sources, and those whose receiver is running.
     async fn sources(&mut self, is_mysql: bool) -> Result<(Vec<String>, Vec<String>), EngineError> {
         if is_mysql {
-            return Ok((self.names(MYSQL_SOURCES).await?, self.names(MYSQL_RECEIVES).await?));
+            return Ok((self.names(MYSQL_SOURCES).await?, self.names(MYSQL_ACTIVE_SOURCES).await?));
         }
         let rows = self.rows("SHOW ALL SLAVES STATUS").await?;
         let hosts = |rows: Vec<&Row>| rows.iter().map(|row| row.text("Master_Host").to_owned()).collect();
-        let receives = rows.iter().filter(|row| row.text("Slave_IO_Running") == "Yes").collect();
-        Ok((hosts(rows.iter().collect()), hosts(receives)))
+        let active = rows.iter().filter(|row| row.text("Slave_IO_Running") == "Yes").collect();
+        Ok((hosts(rows.iter().collect()), hosts(active)))
     }
 
     async fn filters(&mut self, kind: EngineKind) -> Result<Vec<String>, EngineError> {
         let version = self.names("SELECT VERSION() AS name").await?.concat();
         let rows = self.rows(log_status(kind, &version)).await?;
-        let given = rows.iter().flat_map(|row| ["Binlog_Do_DB", "Binlog_Ignore_DB"].map(|name| (name, row.text(name))));
-        Ok(given.filter(|(_, value)| !value.is_empty()).map(|(name, value)| format!("{}={value}", name.to_lowercase())).collect())
+        let options = rows.iter().flat_map(|row| ["Binlog_Do_DB", "Binlog_Ignore_DB"].map(|name| (name, row.text(name))));
+        Ok(options
+            .filter(|(_, value)| !value.is_empty())
+            .map(|(name, value)| format!("{}={value}", name.to_lowercase()))
+            .collect())
     }
 
     async fn count(&mut self, sql: &str) -> Result<u64, EngineError> {
         Ok(self.rows(sql).await?.first().and_then(|row| row.number("number")).unwrap_or(0))
     }
 }
-
-// === impl ExplicitSetting, Plugin, Login ===
 
 impl ExplicitSetting {
     fn read(row: &Row) -> Self {
@@ -283,7 +281,7 @@ impl Login {
     }
 }
 
-fn closed(error: EngineError, user: &str) -> EngineError {
+fn explain_login(error: EngineError, user: &str) -> EngineError {
     if error.fault != Fault::Denied {
         return error;
     }
@@ -294,12 +292,12 @@ fn closed(error: EngineError, user: &str) -> EngineError {
     EngineError::new(error.doing, Fault::Refused, detail)
 }
 
-fn lacks_rights(error: EngineError) -> EngineError {
+fn missing_privileges(error: EngineError) -> EngineError {
     let detail = format!("the account lacks privileges ({}): pass one with all privileges as --login NAME", error.detail);
     EngineError::new(error.doing, Fault::Refused, detail)
 }
 
-/// Asks about one locked table at a time. MariaDB would call the functions of every view to list all columns.
+/// Queries one locked table at a time. MariaDB would call the functions of every view to list all columns.
 async fn versioned_by_transaction_id(session: &mut Session, call: &Call) -> Result<Vec<String>, EngineError> {
     let tables =
         "SELECT TABLE_SCHEMA AS db, TABLE_NAME AS name FROM information_schema.TABLES WHERE TABLE_TYPE = 'SYSTEM VERSIONED'";

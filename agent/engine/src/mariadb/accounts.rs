@@ -1,4 +1,4 @@
-//! The accounts and tables that Regent keeps in a server, all made without a trace in the GTID history.
+//! Regent's accounts and tables in a server. Creating them generates no GTID.
 
 use regent_core::MemberId;
 
@@ -11,23 +11,23 @@ use crate::user_accounts;
 pub(super) const ADMIN: &str = "regent";
 
 /// Regent's own tables; safe to repeat.
-pub(super) const TABLES: &str = "CREATE DATABASE IF NOT EXISTS regent;\n\
+pub(super) const CREATE_TABLES: &str = "CREATE DATABASE IF NOT EXISTS regent;\n\
     CREATE TABLE IF NOT EXISTS regent.probe (id TINYINT PRIMARY KEY, at DATETIME(6) NOT NULL) ENGINE=InnoDB;\n\
     CREATE TABLE IF NOT EXISTS regent.marker (id TINYINT PRIMARY KEY, at DATETIME(6) NOT NULL) ENGINE=InnoDB;\n";
 
-/// How lost passwords are replaced.
+/// The SQL that resets lost passwords.
 pub(super) const DIALECT: Dialect = Dialect {
-    login: by_hash,
-    login_of_people: by_hash,
+    auth: auth_clause,
+    user_auth: auth_clause,
     read_only: "read_only",
-    // A hash passes then, whatever plugin checks passwords.
+    // Without strict validation, every password validation plugin accepts a hash.
     policies: [
         "SET @strict = @@GLOBAL.strict_password_validation, GLOBAL strict_password_validation = OFF",
         "SET GLOBAL strict_password_validation = @strict",
     ],
 };
 
-fn by_hash(password: &Secret) -> String {
+fn auth_clause(password: &Secret) -> String {
     format!("IDENTIFIED VIA mysql_native_password USING '{}'", hash(password))
 }
 
@@ -36,8 +36,8 @@ pub(super) fn hash(password: &Secret) -> String {
     crate::user_accounts::native_hash(password.reveal())
 }
 
-/// The account that a member's receiver uses: another one while it must not acknowledge, so that the primary can tell
-/// (it shows the user of each dump thread, but not whether that one is semi-synchronous).
+/// A member's replication account. It has a second one for asynchronous replication, because the primary shows the user of each
+/// dump thread, but not whether the thread is semi-synchronous.
 pub(super) fn receiver_account(member: MemberId, acknowledges: bool) -> String {
     let account = replication_account(member);
     if acknowledges { account } else { format!("{account}_async") }
@@ -50,11 +50,12 @@ pub(super) fn member_of(user: &str) -> Option<(MemberId, bool)> {
     Some((MemberId(number.parse().ok()?), number.len() == rest.len()))
 }
 
-/// Makes the accounts of a member's receiver.
+/// Creates a member's replication accounts.
 ///
-/// As rows of the server's own table: with a plugin that checks passwords it refuses weak ones, and hashes even more so
-/// (`strict_password_validation`). They never expire: with `default_password_lifetime` all members would be shut out on one day.
-pub(super) fn admit_member(config: &Config, member: MemberId) -> String {
+/// Writes the grant table directly, because a password validation plugin refuses weak passwords and also hashes
+/// (`strict_password_validation`). The passwords never expire, or `default_password_lifetime` would lock out all members on the
+/// same day.
+pub(super) fn member_sql(config: &Config, member: MemberId) -> String {
     let password = literal(config.replication_password.reveal());
     let names = [true, false].map(|acknowledges| literal(&receiver_account(member, acknowledges)));
     let mut sql: String = names
@@ -73,16 +74,16 @@ pub(super) fn admit_member(config: &Config, member: MemberId) -> String {
     sql
 }
 
-/// The same in a session whose writes are history. Some replicas may have these accounts, others not: a new row that is there already
-/// would end a stream, and a changed one that is missing. So a statement removes them everywhere first.
-pub(super) fn admit_member_everywhere(config: &Config, member: MemberId) -> String {
+/// The variant for a binlogged session. Only some replicas may have the accounts, and a duplicate or missing row would stop
+/// replication, so `DROP USER` first removes them everywhere.
+pub(super) fn member_sql_logged(config: &Config, member: MemberId) -> String {
     let names = [true, false].map(|acknowledges| format!("{}@'%'", literal(&receiver_account(member, acknowledges)))).join(", ");
-    format!("DROP USER IF EXISTS {names};\n{}", admit_member(config, member))
+    format!("DROP USER IF EXISTS {names};\n{}", member_sql(config, member))
 }
 
-/// The same by a login that may not write to the server's own tables; in its history, where it changes nothing for who has them.
-pub(super) fn admit_member_by_statements(config: &Config, member: MemberId) -> String {
-    let login = by_hash(&config.replication_password);
+/// The variant for a login that cannot write the grant tables. It is binlogged, and harmless on servers that have the accounts.
+pub(super) fn member_sql_unprivileged(config: &Config, member: MemberId) -> String {
+    let login = auth_clause(&config.replication_password);
     let account = |acknowledges| {
         let name = format!("{}@'%'", literal(&receiver_account(member, acknowledges)));
         format!("CREATE USER IF NOT EXISTS {name} {login} PASSWORD EXPIRE NEVER;\nGRANT REPLICATION SLAVE ON *.* TO {name};\n")
@@ -90,9 +91,8 @@ pub(super) fn admit_member_by_statements(config: &Config, member: MemberId) -> S
     [true, false].map(account).concat()
 }
 
-/// Keeps a member's receiver out (`LOCK`), or lets it in again (`UNLOCK`). Its password stays unsaid: a policy that came later may refuse
-/// it.
-pub(super) fn set_lock(member: MemberId, lock: &str) -> String {
+/// Locks (`LOCK`) or unlocks (`UNLOCK`) a member's replication accounts. Omits the password, which a newer policy may refuse.
+pub(super) fn lock_sql(member: MemberId, lock: &str) -> String {
     [true, false]
         .map(|acknowledges| {
             format!("ALTER USER IF EXISTS {}@'%' ACCOUNT {lock};\n", literal(&receiver_account(member, acknowledges)))
@@ -100,13 +100,13 @@ pub(super) fn set_lock(member: MemberId, lock: &str) -> String {
         .concat()
 }
 
-/// What a new data directory needs, for `mariadbd --bootstrap` (which writes no binlog).
-/// `owner`: the password with which the scripts of the first start log in.
-pub(super) fn bootstrap(config: &Config, members: &[MemberId], owner: &Secret) -> String {
-    let mut sql = empty(config);
-    sql.extend(config.root_password.iter().map(|password| root(password, &config.root_host)));
-    sql.push_str(TABLES);
-    sql.extend(members.iter().map(|member| admit_member(config, *member)));
+/// Initializes a new data directory under `mariadbd --bootstrap`, which writes no binlog. `owner` is the password with which the
+/// bootstrap scripts log in.
+pub(super) fn bootstrap_sql(config: &Config, members: &[MemberId], owner: &Secret) -> String {
+    let mut sql = agent_only_sql(config);
+    sql.extend(config.root_password.iter().map(|password| root_sql(password, &config.root_host)));
+    sql.push_str(CREATE_TABLES);
+    sql.extend(members.iter().map(|member| member_sql(config, *member)));
     if let Some(database) = config.first_database() {
         sql.push_str(&format!("CREATE DATABASE {};\n", identifier(database)));
     }
@@ -116,15 +116,15 @@ pub(super) fn bootstrap(config: &Config, members: &[MemberId], owner: &Secret) -
     sql
 }
 
-/// The same without anybody's accounts but the agent's own.
-pub(super) fn empty(config: &Config) -> String {
-    let none = "DELETE FROM mysql.global_priv WHERE User <> 'mariadb.sys';\nDELETE FROM mysql.proxies_priv;\nFLUSH PRIVILEGES;\n";
-    format!("{none}{}", agent(config))
+/// Replaces the default accounts with the agent's.
+pub(super) fn agent_only_sql(config: &Config) -> String {
+    let delete =
+        "DELETE FROM mysql.global_priv WHERE User <> 'mariadb.sys';\nDELETE FROM mysql.proxies_priv;\nFLUSH PRIVILEGES;\n";
+    format!("{delete}{}", agent_sql(config))
 }
 
-/// The agent's own account.
-pub(super) fn agent(config: &Config) -> String {
-    let login = by_hash(&config.admin_password);
+pub(super) fn agent_sql(config: &Config) -> String {
+    let login = auth_clause(&config.admin_password);
     let account = |host: &str| {
         format!(
             "CREATE USER '{ADMIN}'@'{host}' {login} PASSWORD EXPIRE NEVER;\n\
@@ -134,8 +134,8 @@ pub(super) fn agent(config: &Config) -> String {
     ["127.0.0.1", "localhost"].map(account).concat()
 }
 
-/// The superuser of the image's users: everything but what would pass our fences, as below, the binlog and the receiver.
-fn root(password: &Secret, host: &str) -> String {
+/// Creates `root` for users of the image, without the privileges that bypass fencing or control the binlog or replication.
+fn root_sql(password: &Secret, host: &str) -> String {
     let auth = format!("IDENTIFIED VIA mysql_native_password USING PASSWORD({})", literal(password.reveal()));
     let hosts = std::collections::BTreeSet::from([host, "localhost"]);
     let account = |host: &str| {
@@ -148,20 +148,20 @@ fn root(password: &Secret, host: &str) -> String {
     hosts.into_iter().map(account).collect()
 }
 
-/// Rights on its database and no other: READ_ONLY ADMIN or CONNECTION ADMIN would pass our fences.
+/// Grants privileges only on the application's database. READ_ONLY ADMIN or CONNECTION ADMIN would bypass fencing.
 fn application_sql(application: &Application, owner: &Secret) -> String {
     // In the name of a grant `_` and `%` are wildcards.
     let pattern = identifier(&application.database.replace('_', "\\_").replace('%', "\\%"));
-    let account = |(user, password, rights): (&str, Secret, &str)| {
+    let account = |(user, password, privileges): (&str, Secret, &str)| {
         let (user, password) = (format!("{}@'%'", literal(user)), literal(password.reveal()));
         format!(
             "CREATE USER {user} IDENTIFIED VIA mysql_native_password USING PASSWORD({password});\n\
-             GRANT {rights} ON {pattern}.* TO {user};\n"
+             GRANT {privileges} ON {pattern}.* TO {user};\n"
         )
     };
-    let rights = application.owner.as_ref().map_or("ALL PRIVILEGES", |_| user_accounts::WRITES);
-    let own = (application.user.as_str(), application.password.clone(), rights);
-    std::iter::once(own).chain(user_accounts::beside(application, owner)).map(account).collect()
+    let privileges = application.owner.as_ref().map_or("ALL PRIVILEGES", |_| user_accounts::WRITE_PRIVILEGES);
+    let main = (application.user.as_str(), application.password.clone(), privileges);
+    std::iter::once(main).chain(user_accounts::extra_accounts(application, owner)).map(account).collect()
 }
 
 #[cfg(test)]
@@ -170,7 +170,7 @@ mod tests {
     use crate::config::tests::config;
 
     #[test]
-    fn a_database_is_made_without_an_account_for_it_and_root_comes_from_where_it_may() {
+    fn bootstrap_creates_database_without_application_and_respects_root_host() {
         let (database, root_password) = (Some("shop".to_owned()), Some(Secret::new("x")));
         let sql = |host: &str| {
             let config = Config {
@@ -179,7 +179,7 @@ mod tests {
                 root_password: root_password.clone(),
                 ..config(&[])
             };
-            bootstrap(&config, &[], &Secret::new(""))
+            bootstrap_sql(&config, &[], &Secret::new(""))
         };
         assert!(sql("%").contains("CREATE DATABASE `shop`;") && sql("%").contains("CREATE USER 'root'@'%'"));
         assert!(!sql("localhost").contains("'root'@'%'"));
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_user_of_a_dump_thread_names_the_member_and_whether_it_acknowledges() {
+    fn dump_thread_user_identifies_member_and_ack_mode() {
         assert_eq!(member_of("regent_m3"), Some((MemberId(3), true)));
         assert_eq!(member_of("regent_m3_async"), Some((MemberId(3), false)));
         assert_eq!(member_of("regent"), None);

@@ -1,10 +1,10 @@
 //! Creates Regent's accounts and tables in adopted data, and removes them on rollback.
 
 use regent_core::MemberId;
-use regent_supervisor::protocol::Ask;
+use regent_supervisor::protocol::Rpc;
 
 use super::{Mariadb, accounts, sync};
-use crate::adoption::{OWN_ACCOUNTS, STATEMENTS, stop, until_up};
+use crate::adoption::{OWN_ACCOUNTS, SQL_TIMEOUT, stop, wait_until_up};
 use crate::config::Secret;
 use crate::error::EngineError;
 use crate::host::Host;
@@ -12,57 +12,55 @@ use crate::mysql_family::session::{Call, literal};
 use crate::traits::*;
 
 const ADOPT: &str = "adopt the data";
-const GIVE_BACK: &str = "undo the adoption";
-
-// === impl Mariadb ===
+const UNDO: &str = "undo the adoption";
 
 impl Mariadb {
-    /// `history`: how far the old server's went. Its log may have had another name, and a new one would count from 1.
-    pub(super) async fn adopt_data(&self, host: &dyn Host, members: &[MemberId], history: &str) -> Result<(), EngineError> {
-        // No account of people's has this password, so none gets another.
+    /// `old_gtids` is the old server's GTID state. Its binlog may have had another name, and a new binlog would restart at 1.
+    pub(super) async fn adopt_data(&self, host: &dyn Host, members: &[MemberId], old_gtids: &str) -> Result<(), EngineError> {
+        // No user account has this password, so none is reset.
         let renewal = self.renew(&Secret::new("\0"));
-        host.ask(Ask::Start(renewal.start), STATEMENTS).await?;
-        let made = async {
-            until_up(self, host, ADOPT).await?;
-            host.ask(Ask::Write { files: renewal.after }, STATEMENTS).await?;
-            self.fill(members, history).await
+        host.ask(Rpc::Start(renewal.start), SQL_TIMEOUT).await?;
+        let result = async {
+            wait_until_up(self, host, ADOPT).await?;
+            host.ask(Rpc::Write { files: renewal.after }, SQL_TIMEOUT).await?;
+            self.create_objects(members, old_gtids).await
         };
-        let made = made.await;
+        let result = result.await;
         let stopped = stop(self, host, ADOPT).await;
-        made.and(stopped)
+        result.and(stopped)
     }
 
-    async fn fill(&self, members: &[MemberId], history: &str) -> Result<(), EngineError> {
-        let call = Call::new(ADOPT, STATEMENTS);
-        let mut silent = self.control(&call).await?;
-        let state = silent.row(&call, "SELECT @@GLOBAL.gtid_binlog_state AS state").await?.unwrap_or_default();
-        if state.text("state").is_empty() && !history.is_empty() {
-            silent.run(&call, &format!("SET GLOBAL gtid_binlog_state = {}", literal(history))).await?;
+    async fn create_objects(&self, members: &[MemberId], old_gtids: &str) -> Result<(), EngineError> {
+        let call = Call::new(ADOPT, SQL_TIMEOUT);
+        let mut unlogged = self.control(&call).await?;
+        let state = unlogged.row(&call, "SELECT @@GLOBAL.gtid_binlog_state AS state").await?.unwrap_or_default();
+        if state.text("state").is_empty() && !old_gtids.is_empty() {
+            unlogged.run(&call, &format!("SET GLOBAL gtid_binlog_state = {}", literal(old_gtids))).await?;
         }
-        let own: String = members.iter().map(|member| accounts::admit_member(&self.config, *member)).collect();
-        silent.run(&call, &format!("{}{own}", accounts::TABLES)).await?;
-        // An empty history would contain every other one, and be contained in it.
+        let accounts_sql: String = members.iter().map(|member| accounts::member_sql(&self.config, *member)).collect();
+        unlogged.run(&call, &format!("{}{accounts_sql}", accounts::CREATE_TABLES)).await?;
+        // Logs one transaction, because an empty GTID history would appear compatible with any other.
         let mut logged = self.logged.connect(&call).await?;
         Ok(logged.run(&call, sync::MARKER).await?)
     }
 
-    pub(super) async fn give_data_back(&self, host: &dyn Host) -> Result<(), EngineError> {
+    pub(super) async fn undo_adoption(&self, host: &dyn Host) -> Result<(), EngineError> {
         // An attempt that was interrupted may have dropped the agent's own account.
         let renewal = self.renew(&Secret::new("\0"));
-        host.ask(Ask::Start(renewal.start), STATEMENTS).await?;
-        let undone = async {
-            until_up(self, host, GIVE_BACK).await?;
-            host.ask(Ask::Write { files: renewal.after }, STATEMENTS).await?;
-            let call = Call::new(GIVE_BACK, STATEMENTS);
+        host.ask(Rpc::Start(renewal.start), SQL_TIMEOUT).await?;
+        let result = async {
+            wait_until_up(self, host, UNDO).await?;
+            host.ask(Rpc::Write { files: renewal.after }, SQL_TIMEOUT).await?;
+            let call = Call::new(UNDO, SQL_TIMEOUT);
             let mut session = self.control(&call).await?;
             session.run(&call, "DROP DATABASE IF EXISTS regent").await?;
             let names: Vec<String> =
                 session.rows(&call, OWN_ACCOUNTS).await?.iter().map(|row| row.text("name").to_owned()).collect();
-            // The agent's own is among them; its session lives on.
+            // This drops the agent's account too, but its session survives.
             Ok(session.run(&call, &format!("RESET SLAVE ALL; DROP USER {}", names.join(", "))).await?)
         };
-        let undone = undone.await;
-        let stopped = stop(self, host, GIVE_BACK).await;
-        undone.and(stopped)
+        let result = result.await;
+        let stopped = stop(self, host, UNDO).await;
+        result.and(stopped)
     }
 }

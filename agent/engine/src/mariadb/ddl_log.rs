@@ -7,7 +7,7 @@ use crate::error::{EngineError, Fault};
 use crate::mysql_family::session::{Call, Session, literal};
 
 const FILE: &str = "ddl.log";
-const DOING: &str = "check the DDL during the copy";
+const ACTION: &str = "check the DDL during the copy";
 /// After a sequence of DDL on such a table, the tool may delete its current files or keep outdated ones.
 const UNSAFE_ENGINES: [&str; 5] = ["Aria", "MyISAM", "MRG_MyISAM", "ARCHIVE", "CSV"];
 
@@ -16,7 +16,6 @@ const UNSAFE_ENGINES: [&str; 5] = ["Aria", "MyISAM", "MRG_MyISAM", "ARCHIVE", "C
 pub struct DdlLog(String);
 
 impl DdlLog {
-    /// Reads it from the data directory.
     pub fn read(data: &Path) -> Result<Self, EngineError> {
         let path = data.join(FILE);
         let bytes = regent_sys::fs::read(&path).map_err(|error| failure(format!("cannot read {}: {error}", path.display())))?;
@@ -46,7 +45,8 @@ impl DdlLog {
         })
     }
 
-    /// For a copy. `mbstream` applies a drop to the files of a successor with the same name, and no check notices an absent table.
+    /// For a clone. `mbstream` applies a drop to the files of a later table with the same name, and no check notices an absent
+    /// table.
     pub fn check_nothing_recreated(&self) -> Result<(), EngineError> {
         let mut dropped = BTreeSet::new();
         for entry in self.entries() {
@@ -58,8 +58,8 @@ impl DdlLog {
                     if dropped.contains(&(database, table)) =>
                 {
                     let name = format!("{database}.{table}");
-                    let why = "was dropped and created again, so the copy may lack it: repeat the copy without that DDL";
-                    return Err(failure(format!("{} {why}", name.trim_end_matches('.'))));
+                    let reason = "was dropped and created again, so the copy may lack it: repeat the copy without that DDL";
+                    return Err(failure(format!("{} {reason}", name.trim_end_matches('.'))));
                 }
                 _ => {}
             }
@@ -67,7 +67,7 @@ impl DdlLog {
         Ok(())
     }
 
-    /// The error for DDL that a streamed backup cannot follow.
+    /// The error for DDL that a streamed backup cannot capture.
     pub fn unsafe_ddl(table: impl std::fmt::Display) -> EngineError {
         failure(format!("DDL changed {table}, which is safe only with InnoDB: repeat the backup, or convert the table"))
     }
@@ -79,5 +79,5 @@ impl DdlLog {
 }
 
 fn failure(detail: String) -> EngineError {
-    EngineError::new(DOING, Fault::Tool, detail)
+    EngineError::new(ACTION, Fault::Tool, detail)
 }

@@ -2,8 +2,8 @@
 //! continue.
 //!
 //! ```text
-//!   <data>.new:  system tables ─► a server for the agent alone ◄── copy, compare ── the source server
-//!                                   └ accounts of Regent's, gtid_slave_pos: from there on it receives
+//!   <data>.new:  system tables ─► temporary server ◄── copy, compare ── source server
+//!                                   └ Regent's accounts, and gtid_slave_pos as the start of replication
 //! ```
 //!
 //! The dump is of one snapshot with a known GTID. Accounts are copied as rows of the grant tables, not recreated by statements.
@@ -13,28 +13,28 @@ use std::sync::Arc;
 use regent_core::{EngineKind, MemberId};
 use regent_supervisor::protocol::{FileContent, Job, Tool};
 
-use super::copy::{COPY, REMOVE, ask, copy_dir, make, tool};
+use super::copy::{COPY_TIMEOUT, REMOVE_TIMEOUT, copy_dir, install_db, run_job, tool_job};
 use super::{accounts, launch};
 use crate::bootstrap::option_file;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::external::Place;
+use crate::external::SourceEndpoint;
 use crate::host::Host;
 use crate::mysql_family::copy::{Sink, Source, names, step};
-use crate::mysql_family::dump::{ASKS, DOING, login_file};
+use crate::mysql_family::dump::{ACTION, QUERY_TIMEOUT, login_file};
 use crate::mysql_family::privileges::LoginPrivileges;
 use crate::mysql_family::session::{Call, Target, literal};
-use crate::mysql_family::task_account::{CREATE_VIEWS, READ, TaskAccount};
+use crate::mysql_family::task_account::{READ_GRANTS, TaskAccount, VIEW_GRANTS};
 use crate::mysql_family::{dump, external_files};
 
 const KIND: EngineKind = EngineKind::Mariadb;
 
-const LEFT_OUT: &str = "('mysql','information_schema','performance_schema','sys','regent')";
-/// Regent's own tables come along from another site: its primaries go on changing their rows, and a copy must have those.
-const LEFT_OUT_OF_SITE: &str = "('mysql','information_schema','performance_schema','sys')";
+const EXCLUDED: &str = "('mysql','information_schema','performance_schema','sys','regent')";
+/// A copy of another site includes Regent's tables, because that site's primaries keep updating their rows.
+const EXCLUDED_FOR_SITE: &str = "('mysql','information_schema','performance_schema','sys')";
 
-/// For the server that reads the dump: whatever people have set, it is theirs when they are there.
-const READER: [&str; 14] = [
+/// Options of the temporary server that loads the dump. They override the user's parameters only during the load.
+const LOADER_OPTIONS: [&str; 14] = [
     "--bind-address=127.0.0.1",
     "--extra-port=0",
     "--skip-log-bin",
@@ -45,66 +45,66 @@ const READER: [&str; 14] = [
     "--completion-type=NO_CHAIN",
     "--loose-max-statement-time=0",
     "--innodb-strict-mode=OFF",
-    // The whole copy is worth nothing before its server has stopped in order.
+    // The copy is valid only after a clean shutdown anyway.
     "--innodb-flush-log-at-trx-commit=0",
     "--max-allowed-packet=1073741824",
     "--loose-strict-password-validation=OFF",
     "--wait-timeout=604800",
 ];
 
-/// Makes it; the caller swaps it in.
-pub(super) async fn take(
+/// Creates the copy in `<data>.new`. The caller swaps it in.
+pub(super) async fn copy_source(
     host: &dyn Host,
     config: &Config,
-    place: &Place,
+    endpoint: &SourceEndpoint,
     source: &Target,
     members: &[MemberId],
 ) -> Result<(), EngineError> {
-    let call = Call::new(DOING, ASKS);
+    let call = Call::new(ACTION, QUERY_TIMEOUT);
     let mut session = source.connect(&call).await?;
     let version = session.row(&call, "SELECT @@version AS version").await?.unwrap_or_default();
-    dump::versions(host, KIND, version.text("version")).await?;
+    dump::check_versions(host, KIND, version.text("version")).await?;
     let bytes = dump::size(&mut session, &call, KIND).await?;
-    let left_out = if place.is_site { LEFT_OUT_OF_SITE } else { LEFT_OUT };
-    let dump = dump::system_tables(&mut session).await?;
+    let excluded = if endpoint.is_site { EXCLUDED_FOR_SITE } else { EXCLUDED };
+    let dump_args = dump::system_tables(&mut session).await?;
     drop(session);
-    if dump::is_there(host, bytes).await? {
+    if dump::copy_exists(host, bytes).await? {
         return Ok(());
     }
-    external_files::look(host, config, DOING).await?;
-    ask(host, DOING, Job::PrepareNew, REMOVE).await?;
-    let reader = reader(config);
-    make(host, &reader, DOING, accounts::empty(&reader)).await?;
-    let from = (place, config.wire.anchors(MemberId::OUTSIDE));
-    let own = Target::new("127.0.0.1", reader.port, accounts::ADMIN, &reader.admin_password).without_tls();
-    let fill = Box::pin(async {
-        let mut sink = dump::connect_when_ready(&own).await?;
+    external_files::check_dirs(host, config, ACTION).await?;
+    run_job(host, ACTION, Job::PrepareNew, REMOVE_TIMEOUT).await?;
+    let loader = loader_config(config);
+    install_db(host, &loader, ACTION, accounts::agent_only_sql(&loader)).await?;
+    let from = (endpoint, config.wire.anchors(MemberId::SOURCE));
+    let local = Target::new("127.0.0.1", loader.port, accounts::ADMIN, &loader.admin_password).without_tls();
+    let load = Box::pin(async {
+        let mut sink = dump::connect_when_ready(&local).await?;
         let mut source = connect_as_reader(source, config.member).await?;
         let position = snapshot(&mut source).await?;
-        for stand_in in dump::stand_ins(&mut source.catalog, left_out).await? {
-            if sink.run(&format!("SHOW GRANTS FOR {}", stand_in.account)).await.is_err() {
-                sink.run(&stand_in.create.join("; ")).await?;
+        for placeholder in dump::placeholders(&mut source.catalog, excluded).await? {
+            if sink.run(&format!("SHOW GRANTS FOR {}", placeholder.account)).await.is_err() {
+                sink.run(&placeholder.create.join("; ")).await?;
             }
         }
-        let creator = TaskAccount("regent_views", "127.0.0.1").create(&own, &[CREATE_VIEWS]).await?;
-        let views = dump::copy_server(&mut source, &mut sink, left_out).await?;
+        let creator = TaskAccount("regent_views", "127.0.0.1").create(&local, &[VIEW_GRANTS]).await?;
+        let views = dump::copy_server(&mut source, &mut sink, excluded).await?;
         dump::create_programs(views, &mut Sink::connect(&creator, None).await?).await?;
-        sink.run(&format!("SET GLOBAL gtid_slave_pos = {}; {}", literal(&position), finish_sql(&reader, members))).await
+        sink.run(&format!("SET GLOBAL gtid_slave_pos = {}; {}", literal(&position), finish_sql(&loader, members))).await
     });
-    dump::run(host, job(&reader, from, dump), (&own, KIND, bytes), fill).await?;
-    external_files::place(host, config, DOING).await?;
+    dump::run(host, dump_job(&loader, from, dump_args), (&local, KIND, bytes), load).await?;
+    external_files::relocate(host, config, ACTION).await?;
     host.progress(1.0, "the copy is complete");
     Ok(())
 }
 
 /// Exchanges a superuser's login for one that only reads. Its sessions outlive the account, so nothing stays on the source.
 async fn connect_as_reader(login: &Target, member: MemberId) -> Result<Source, EngineError> {
-    if LoginPrivileges::ask(&mut login.connect(&step()).await?, &step()).await?.is_limited() {
+    if LoginPrivileges::read(&mut login.connect(&step()).await?, &step()).await?.is_limited() {
         return Source::connect(login).await;
     }
     let name = format!("regent_read_{}", member.0);
     let account = TaskAccount(&name, "%");
-    let source = async { Source::connect(&account.create(login, &[READ]).await?).await }.await;
+    let source = async { Source::connect(&account.create(login, &[READ_GRANTS]).await?).await }.await;
     account.remove(login).await.and(source)
 }
 
@@ -113,19 +113,19 @@ async fn snapshot(source: &mut Source) -> Result<String, EngineError> {
     source.begin(&step()).await?;
     let status =
         source.rows.rows(&step(), "SHOW STATUS LIKE 'binlog_snapshot_file'; SHOW STATUS LIKE 'binlog_snapshot_position'").await?;
-    let place: Vec<String> = status.iter().map(|row| literal(row.text("Value"))).collect();
-    let position = names(&mut source.catalog, &format!("SELECT BINLOG_GTID_POS({})", place.join(", "))).await?.concat();
+    let file_pos: Vec<String> = status.iter().map(|row| literal(row.text("Value"))).collect();
+    let position = names(&mut source.catalog, &format!("SELECT BINLOG_GTID_POS({})", file_pos.join(", "))).await?.concat();
     if position.is_empty() {
-        return Err(EngineError::new(DOING, Fault::Server, "the source server does not tell the GTID position of its snapshot"));
+        return Err(EngineError::new(ACTION, Fault::Server, "the source server does not tell the GTID position of its snapshot"));
     }
     Ok(position)
 }
 
-/// The settings of the server that reads: all its files lie in the new directory.
-fn reader(config: &Config) -> Config {
-    let mut reader = Config {
+/// The configuration of the temporary server, which keeps all its files in the new directory.
+fn loader_config(config: &Config) -> Config {
+    let mut loader = Config {
         data_dir: copy_dir(config),
-        // No router leads a client there.
+        // No router sends clients to this port.
         port: config.admin_port,
         application: None,
         database: None,
@@ -134,55 +134,55 @@ fn reader(config: &Config) -> Config {
         wire: Arc::default(),
         ..config.clone()
     };
-    reader.server_settings.retain(|(name, _)| !external_files::leads_elsewhere(EngineKind::Mariadb, name));
-    reader
+    loader.server_settings.retain(|(name, _)| !external_files::is_external_path(EngineKind::Mariadb, name));
+    loader
 }
 
 fn socket(config: &Config) -> std::path::PathBuf {
     config.run_dir.join("copy.sock")
 }
 
-fn job(reader: &Config, (place, anchors): (&Place, Option<String>), dump: Vec<String>) -> Job {
-    let run_dir = &reader.run_dir;
+fn dump_job(loader: &Config, (endpoint, ca_pem): (&SourceEndpoint, Option<String>), dump_args: Vec<String>) -> Job {
+    let run_dir = &loader.run_dir;
     let files = ["copy-source.cnf", "copy-own.cnf", "copy-finish.sql"].map(|name| run_dir.join(name));
     let ca = run_dir.join("copy-source-ca.pem");
-    let [source, own, finish] = files.clone();
-    // Without a CA it takes what the server has, as the members' receivers do.
-    let tls = match &anchors {
+    let [source, local, finish] = files.clone();
+    // Without a CA, the source's certificate is not verified. The members' receivers do the same.
+    let tls = match &ca_pem {
         Some(_) => format!("ssl-ca={}\nssl-verify-server-cert\n", ca.display()),
         None => "loose-disable-ssl-verify-server-cert\n".to_owned(),
     };
-    let source_text = login_file((place.login.as_str(), &place.password), (place.host.as_str(), place.port), &tls);
-    let own_text =
-        option_file(reader, "client", &socket(reader).display().to_string()) + "skip-ssl\nmax-allowed-packet=1073741824\n";
+    let source_text = login_file((endpoint.login.as_str(), &endpoint.password), (endpoint.host.as_str(), endpoint.port), &tls);
+    let local_text =
+        option_file(loader, "client", &socket(loader).display().to_string()) + "skip-ssl\nmax-allowed-packet=1073741824\n";
     let mut secrets = vec![
         FileContent { path: source, text: source_text },
-        FileContent { path: own, text: own_text + "default-character-set=utf8mb4\n" },
+        FileContent { path: local, text: local_text + "default-character-set=utf8mb4\n" },
         FileContent { path: finish, text: dump::READY.to_owned() },
     ];
-    secrets.extend(anchors.map(|text| FileContent { path: ca, text }));
+    secrets.extend(ca_pem.map(|text| FileContent { path: ca, text }));
     let mut args: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
-    args.push(dump.len().to_string());
-    args.extend(dump);
-    args.extend(launch::start(reader).args);
-    args.extend(READER.map(str::to_owned));
+    args.push(dump_args.len().to_string());
+    args.extend(dump_args);
+    args.extend(launch::start(loader).args);
+    args.extend(LOADER_OPTIONS.map(str::to_owned));
     args.push(format!("--tmpdir={}", run_dir.display()));
-    args.push(format!("--socket={}", socket(reader).display()));
+    args.push(format!("--socket={}", socket(loader).display()));
     args.push(format!("--pid-file={}", run_dir.join("copy.pid").display()));
-    let mut job = tool(Tool::CopyBySql, args, COPY);
-    if let Job::Tool { secrets: given, .. } = &mut job {
-        *given = secrets;
+    let mut job = tool_job(Tool::CopyBySql, args, COPY_TIMEOUT);
+    if let Job::Tool { secrets: job_secrets, .. } = &mut job {
+        *job_secrets = secrets;
     }
     job
 }
 
-/// Behind the dump: who spoke to the server outside as a member speaks to this one, too. Ends the server.
+/// Runs after the load: recreates Regent's accounts, so that members can log in as they did on the source, and shuts down.
 fn finish_sql(config: &Config, members: &[MemberId]) -> String {
-    let own: String = members.iter().map(|member| accounts::admit_member(config, *member)).collect();
+    let grants: String = members.iter().map(|member| accounts::member_sql(config, *member)).collect();
     format!(
-        "RESET SLAVE ALL;\nDELETE FROM mysql.global_priv WHERE User LIKE 'regent%';\nFLUSH PRIVILEGES;\n{}{}{own}SHUTDOWN",
-        accounts::agent(config),
-        accounts::TABLES,
+        "RESET SLAVE ALL;\nDELETE FROM mysql.global_priv WHERE User LIKE 'regent%';\nFLUSH PRIVILEGES;\n{}{}{grants}SHUTDOWN",
+        accounts::agent_sql(config),
+        accounts::CREATE_TABLES,
     )
 }
 
@@ -192,17 +192,17 @@ mod tests {
     use crate::config::Secret;
     use crate::config::tests::config;
 
-    fn place() -> Place {
+    fn endpoint() -> SourceEndpoint {
         let (login, password) = ("mover".to_owned(), Secret::new("a\"b\\c#d"));
-        Place { host: "old".to_owned(), port: 3306, login, password, is_site: false, closed_by_hand: false }
+        SourceEndpoint { host: "old".to_owned(), port: 3306, login, password, is_site: false, closed_by_hand: false }
     }
 
     #[test]
-    fn the_reader_has_its_files_in_the_new_directory_and_the_dump_is_counted() {
+    fn loader_uses_the_new_directory_and_job_counts_dump_arguments() {
         let config = config(&[("innodb_log_group_home_dir", "/fast"), ("lower_case_table_names", "1")]);
-        let reader = reader(&config);
-        let what = ["--databases", "--", "mysql", "shop"].map(str::to_owned).to_vec();
-        let Job::Tool { args, secrets, .. } = job(&reader, (&place(), None), what) else { panic!("a tool") };
+        let loader = loader_config(&config);
+        let dump_args = ["--databases", "--", "mysql", "shop"].map(str::to_owned).to_vec();
+        let Job::Tool { args, secrets, .. } = dump_job(&loader, (&endpoint(), None), dump_args) else { panic!("a tool") };
         let count: usize = args[3].parse().expect("a number");
         assert_eq!(&args[4 + count - 2..4 + count], ["mysql", "shop"]);
         let server = &args[4 + count..];
@@ -212,14 +212,14 @@ mod tests {
     }
 
     #[test]
-    fn the_source_is_verified_where_a_ca_is_given() {
+    fn source_is_verified_if_a_ca_is_configured() {
         let secrets = |ca: Option<&str>| {
-            let from = (&place(), ca.map(str::to_owned));
-            let Job::Tool { secrets, .. } = job(&reader(&config(&[])), from, Vec::new()) else { panic!("a tool") };
+            let from = (&endpoint(), ca.map(str::to_owned));
+            let Job::Tool { secrets, .. } = dump_job(&loader_config(&config(&[])), from, Vec::new()) else { panic!("a tool") };
             secrets
         };
         assert!(secrets(None)[0].text.contains("\nloose-disable-ssl-verify-server-cert\n"));
-        let with = secrets(Some("ca"));
-        assert!(with.len() == 4 && with[0].text.contains("\nssl-verify-server-cert\n") && with[3].text == "ca");
+        let with_ca = secrets(Some("ca"));
+        assert!(with_ca.len() == 4 && with_ca[0].text.contains("\nssl-verify-server-cert\n") && with_ca[3].text == "ca");
     }
 }

@@ -1,28 +1,28 @@
-//! The calls of [`Engine`].
+//! MariaDB's implementation of the engine traits.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use regent_core::message::Unfit;
+use regent_core::message::Ineligible;
 use regent_core::{EngineKind, MemberId, Position};
 use regent_supervisor::protocol::{Job, Start, StopMode};
 
 use super::state::Snapshot;
-use super::{Mariadb, accounts, copy, external, launch, memory_tables, receive, replaced, sync, upgrade, write};
+use super::{Mariadb, accounts, copy, external, former_primary, launch, memory_tables, receive, sync, upgrade, write};
 use crate::config::Secret;
 use crate::error::{EngineError, Fault};
-use crate::examine::Heritage;
+use crate::examine::SourceProfile;
 use crate::host::Host;
 use crate::mysql_family::profiler::MysqlProfiler;
-use crate::mysql_family::session::{APPLY, Call};
+use crate::mysql_family::session::{APPLY_TIMEOUT, Call};
 use crate::mysql_family::{blockers, clients, lock, log_retention, tls};
-use crate::password_recovery::Renewal;
+use crate::password_recovery::PasswordReset;
 use crate::profiler::Profiler;
-use crate::replication_tls::{Certificate, ReplicationTls, Shown};
+use crate::replication_tls::{Certificate, ReplicationTls, ServerChain};
 use crate::traits::*;
-use crate::types::{Attached, Demoted, Donor, Held, Status, SyncRule, Upstream, Writer};
+use crate::types::{Attached, Demoted, Donor, FrozenState, Status, SyncRule, Upstream, Writer};
 
 impl DatabaseEngine for Mariadb {
     fn kind(&self) -> EngineKind {
@@ -62,16 +62,16 @@ impl Lifecycle for Mariadb {
 
     fn start(&self) -> Start {
         self.replayed.store(false, Ordering::Relaxed);
-        self.opened.store(false, Ordering::Relaxed);
-        if let Ok(mut held) = self.held.try_lock() {
-            *held = None;
+        self.memory_tables_open.store(false, Ordering::Relaxed);
+        if let Ok(mut lock) = self.write_lock.try_lock() {
+            *lock = None;
         }
-        self.upgraded.store(false, Ordering::Relaxed);
+        self.upgrade_checked.store(false, Ordering::Relaxed);
         launch::start(&self.config)
     }
 
     async fn start_behind(&self, host: &dyn Host, start: Start, successor: &Position) -> Result<(), EngineError> {
-        replaced::start(host, &self.config, start, successor).await
+        former_primary::start(host, &self.config, start, successor).await
     }
 
     fn stop_mode(&self) -> StopMode {
@@ -94,7 +94,7 @@ impl Lifecycle for Mariadb {
     fn disconnect(&self) {}
 
     async fn prepare_stop(&self, _deadline: Duration) -> Result<(), EngineError> {
-        // A demotion stops no server here: read_only is enough, and its crash recovery reads little.
+        // A MariaDB demotion needs only read_only and no shutdown. Its crash recovery also reads little.
         Ok(())
     }
 }
@@ -103,23 +103,23 @@ impl Lifecycle for Mariadb {
 impl Health for Mariadb {
     async fn status(&self, deadline: Duration) -> Result<Status, EngineError> {
         let call = Call::new("read the status", deadline);
-        let mut sql = self.watch.lock(&call).await?;
-        let now = Snapshot::read(&mut sql, &call).await?;
+        let mut sql = self.monitor.lock(&call).await?;
+        let state = Snapshot::read(&mut sql, &call).await?;
         Ok(Status {
-            writable: !now.read_only,
-            position: now.held()?,
-            origin: now.server_id.clone(),
+            writable: !state.read_only,
+            position: state.position()?,
+            origin: state.server_id.clone(),
             system_id: String::new(),
-            version: now.version.clone(),
-            receiver: now.channel.as_ref().map(|channel| self.receiver(&now, channel)),
-            open: now.door.is_empty(),
-            waiting_commits: now.waiting,
+            version: state.version.clone(),
+            receiver: state.channel.as_ref().map(|channel| self.receiver_status(&state, channel)),
+            open: state.init_connect.is_empty(),
+            waiting_commits: state.waiting_commits,
             acknowledged: String::new(),
         })
     }
 
     async fn review(&self, deadline: Duration) -> Result<(), EngineError> {
-        self.review_now(Call::new("check the tables", deadline)).await
+        self.run_review(Call::new("check the tables", deadline)).await
     }
 
     async fn probe_connect(&self, deadline: Duration) -> Result<(), EngineError> {
@@ -134,17 +134,17 @@ impl Health for Mariadb {
 
     async fn probe_write(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("write a probe", deadline);
-        let written = match self.probe.lock(&call).await {
+        let result = match self.probe.lock(&call).await {
             Ok(mut sql) => write::probe(&mut sql, &call).await,
             Err(failed) => Err(failed.into()),
         };
-        let Err(failed) = written else { return Ok(()) };
-        Err(lock::explain(failed, write::PROBE, &self.watch, "information_schema.processlist").await)
+        let Err(failed) = result else { return Ok(()) };
+        Err(lock::explain(failed, write::PROBE, &self.monitor, "information_schema.processlist").await)
     }
 
-    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError> {
+    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::ServerCounters, EngineError> {
         let call = Call::new("count", deadline);
-        // Clients may have taken all places at their own port.
+        // Uses the admin port, because clients may have taken all connection slots on theirs.
         crate::mysql_family::counters::counts(&self.logged, "information_schema.PROCESSLIST", sizes, &call).await
     }
 
@@ -160,24 +160,26 @@ impl Health for Mariadb {
 
 #[async_trait]
 impl Replication for Mariadb {
-    async fn freeze(&self, _host: &dyn Host, reach: Option<&Position>, deadline: Duration) -> Result<Held, EngineError> {
+    async fn freeze(&self, _host: &dyn Host, reach: Option<&Position>, deadline: Duration) -> Result<FrozenState, EngineError> {
         let call = Call::new("freeze", deadline);
         let mut sql = self.control(&call).await?;
         self.replay(&mut sql, &call).await?;
-        let mut held = receive::freeze(&mut sql, &call, reach).await?;
-        // Nobody waits long for it: a disk that hangs is no reason against a successor.
-        if held.unfit.is_none() && matches!(upgrade::of_newer(&mut sql, &call.within(APPLY), &self.config).await, Ok(Some(_))) {
-            held.unfit = Some(Unfit::Older);
+        let mut frozen = receive::freeze(&mut sql, &call, reach).await?;
+        // This check has a short timeout, because a stalled disk must not disqualify a candidate.
+        if frozen.unfit.is_none()
+            && matches!(upgrade::newer_schema(&mut sql, &call.within(APPLY_TIMEOUT), &self.config).await, Ok(Some(_)))
+        {
+            frozen.unfit = Some(Ineligible::Older);
         }
-        Ok(held)
+        Ok(frozen)
     }
 
     async fn follow(&self, upstream: &Upstream, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("follow", deadline);
         let mut sql = self.control(&call).await?;
-        self.release(&mut sql, &call, false).await?;
+        self.unlock_writes(&mut sql, &call, false).await?;
         self.replay(&mut sql, &call).await?;
-        if !self.opened.swap(true, Ordering::Relaxed) {
+        if !self.memory_tables_open.swap(true, Ordering::Relaxed) {
             memory_tables::open(&mut sql, &call).await;
         }
         receive::follow(&mut sql, &call, &self.config, upstream).await
@@ -203,7 +205,7 @@ impl Replication for Mariadb {
     async fn admit_clients(&self, open: bool, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new(if open { "admit clients" } else { "block clients" }, deadline);
         let mut sql = self.control(&call).await?;
-        write::set_door(&mut sql, &call, open).await?;
+        write::admit_clients(&mut sql, &call, open).await?;
         if open { Ok(()) } else { write::end_clients(&mut sql, &call).await }
     }
 
@@ -216,11 +218,11 @@ impl Replication for Mariadb {
     }
 
     async fn writers(&self, deadline: Duration) -> Result<Vec<Writer>, EngineError> {
-        blockers::writers(EngineKind::Mariadb, &self.watch, deadline).await
+        blockers::writers(EngineKind::Mariadb, &self.monitor, deadline).await
     }
 
     async fn replay_blockers(&self, deadline: Duration) -> Result<Vec<String>, EngineError> {
-        blockers::of_replay(EngineKind::Mariadb, &self.watch, deadline).await
+        blockers::replay_blockers(EngineKind::Mariadb, &self.monitor, deadline).await
     }
 }
 
@@ -228,7 +230,7 @@ impl Replication for Mariadb {
 impl SyncReplication for Mariadb {
     async fn attached(&self, deadline: Duration) -> Result<Vec<Attached>, EngineError> {
         let call = Call::new("list the replicas", deadline);
-        let mut sql = self.watch.lock(&call).await?;
+        let mut sql = self.monitor.lock(&call).await?;
         sync::attached(&mut sql, &call).await
     }
 
@@ -239,13 +241,13 @@ impl SyncReplication for Mariadb {
     }
 
     async fn confirm_rule(&self, deadline: Duration) -> Result<Position, EngineError> {
-        self.prove_rule(deadline).await
+        self.write_marker(deadline).await
     }
 
     async fn exclude(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("exclude a member", deadline);
         let mut sql = self.control(&call).await?;
-        tokio::time::timeout_at(call.until, sync::exclude(&mut sql, &call, member))
+        tokio::time::timeout_at(call.deadline, sync::exclude(&mut sql, &call, member))
             .await
             .unwrap_or_else(|_| Err(call.error(Fault::Timeout, format!("{member} is still attached"))))
     }
@@ -264,17 +266,17 @@ impl Reclone for Mariadb {
     }
 
     fn donation(&self, stdout: &Path) -> Option<Job> {
-        Some(copy::donation(&self.config, stdout))
+        Some(copy::donor_job(&self.config, stdout))
     }
 
     async fn donates(&self, begins: bool, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("prepare to serve a clone", deadline);
-        receive::apply_alone(&mut *self.control(&call).await?, &call, begins).await
+        receive::set_serial_apply(&mut *self.control(&call).await?, &call, begins).await
     }
 
     async fn check_donation(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("read the DDL log", deadline);
-        let connection = super::PersistentConnection::new(self.logged.clone().silent());
+        let connection = super::PersistentConnection::new(self.logged.clone().unlogged());
         let log = async { super::DdlLog::load(&mut *connection.lock(&call).await?, &call, &self.config.data_dir).await };
         // A server parameter that forbids this query must not rule out every clone.
         let log = log.await.inspect_err(|error| tracing::warn!(%error, "Cannot check the clone for concurrent DDL"));
@@ -285,7 +287,7 @@ impl Reclone for Mariadb {
 #[async_trait]
 impl Backup for Mariadb {
     fn partial_restore(&self) -> &dyn crate::PartialRestore {
-        &self.parts
+        &self.restorer
     }
 
     fn alone(&self) -> Option<&dyn crate::TemporaryOps> {
@@ -297,36 +299,36 @@ impl Backup for Mariadb {
         None
     }
 
-    async fn keep_log(&self, stored: Option<&crate::Stored>, deadline: Duration) -> Result<(), EngineError> {
+    async fn keep_log(&self, archived: Option<&crate::ArchivedLog>, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("retain the binary logs for archiving", deadline);
-        // A connection of its own: the probe of the server's health must not wait behind this.
-        log_retention::keep(&mut self.logged.connect(&call).await?, &call, &self.config, &self.logs, stored).await
+        // Uses a separate connection, so that health probes never wait for this.
+        log_retention::retain(&mut self.logged.connect(&call).await?, &call, &self.config, &self.log_expiry, archived).await
     }
 }
 
 #[async_trait]
 impl Import for Mariadb {
-    async fn adopt(&self, host: &dyn Host, members: &[MemberId], old: &Heritage) -> Result<(), EngineError> {
+    async fn adopt(&self, host: &dyn Host, members: &[MemberId], old: &SourceProfile) -> Result<(), EngineError> {
         self.adopt_data(host, members, &old.gtid_state).await
     }
 
-    async fn give_back(&self, host: &dyn Host, _old: &Heritage) -> Result<(), EngineError> {
-        self.give_data_back(host).await
+    async fn give_back(&self, host: &dyn Host, _old: &SourceProfile) -> Result<(), EngineError> {
+        self.undo_adoption(host).await
     }
 
-    fn outside(&self, place: &crate::Place) -> Option<Box<dyn crate::ExternalServer>> {
-        Some(Box::new(external::Server::new(&self.config, place)))
+    fn outside(&self, source: &crate::SourceEndpoint) -> Option<Box<dyn crate::ExternalServer>> {
+        Some(Box::new(external::SourceServer::new(&self.config, source)))
     }
 
-    /// Migration goes by binlog.
-    fn logical(&self, _place: &crate::Place, _cluster_id: &str) -> Option<crate::postgres::Logical> {
+    /// Migration uses binlog replication.
+    fn logical(&self, _source: &crate::SourceEndpoint, _cluster_id: &str) -> Option<crate::postgres::LogicalMigration> {
         None
     }
 }
 
 impl Accounts for Mariadb {
-    fn renew(&self, made: &Secret) -> Renewal {
-        accounts::DIALECT.renewal(&self.config, made, self.start())
+    fn renew(&self, generated: &Secret) -> PasswordReset {
+        accounts::DIALECT.password_reset(&self.config, generated, self.start())
     }
 
     fn passwords(&self) -> &dyn crate::Passwords {
@@ -344,8 +346,8 @@ impl Tls for Mariadb {
         &self.config.wire
     }
 
-    async fn shown(&self, _host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError> {
-        crate::replication_tls::look(EngineKind::Mariadb, self.config.port, deadline).await
+    async fn shown(&self, _host: &dyn Host, deadline: Duration) -> Result<ServerChain, EngineError> {
+        crate::replication_tls::read_chain(EngineKind::Mariadb, self.config.port, deadline).await
     }
 
     async fn renew_certificate(&self, host: &dyn Host, new: Certificate, deadline: Duration) -> Result<(), EngineError> {
@@ -359,9 +361,9 @@ impl Tls for Mariadb {
         Ok(())
     }
 
-    async fn demand_tls(&self, _host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError> {
+    async fn demand_tls(&self, _host: &dyn Host, required: bool, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("change member authentication", deadline);
-        Ok(tls::demand(&mut *self.control(&call).await?, &call, demand).await?)
+        Ok(tls::set_required(&mut *self.control(&call).await?, &call, required).await?)
     }
 }
 
@@ -371,31 +373,31 @@ impl BinlogReplication for Mariadb {
         Some(self)
     }
 
-    async fn keep_places(&self, outside: usize, deadline: Duration) -> Result<(), EngineError> {
-        self.places.keep(&self.control, outside, &Call::new("reserve connection slots for replicas", deadline)).await
+    async fn keep_places(&self, disconnected: usize, deadline: Duration) -> Result<(), EngineError> {
+        self.reserve.adjust(&self.control, disconnected, &Call::new("reserve connection slots for replicas", deadline)).await
     }
 
     async fn delay_commits(&self, delay: Duration, deadline: Duration) -> Result<(), EngineError> {
-        self.brake.set(&self.control, delay, &Call::new("delay commits", deadline)).await
+        self.throttle.set(&self.control, delay, &Call::new("delay commits", deadline)).await
     }
 
     async fn record_events(&self, deadline: Duration) -> Result<(), EngineError> {
-        self.events.record(&self.watch, deadline).await
+        self.events.record(&self.monitor, deadline).await
     }
 
-    async fn hand_on(&self, runs_on: bool, deadline: Duration) -> Result<(), EngineError> {
-        if !runs_on {
+    async fn hand_on(&self, keeps_running: bool, deadline: Duration) -> Result<(), EngineError> {
+        if !keeps_running {
             return Ok(());
         }
         let call = Call::new("hand the server over to another agent", deadline);
-        self.brake.set(&self.control, Duration::ZERO, &call).await?;
-        self.places.keep(&self.control, 0, &call).await
+        self.throttle.set(&self.control, Duration::ZERO, &call).await?;
+        self.reserve.adjust(&self.control, 0, &call).await
     }
 }
 
 #[async_trait]
 impl ProxyProtocol for Mariadb {
     async fn takes_origins(&self, member: MemberId, at: (&str, u16), deadline: Duration) -> Result<bool, EngineError> {
-        self.takes_ours(member, at, Call::new("check the server's PROXY protocol support", deadline)).await
+        self.accepts_proxy(member, at, Call::new("check the server's PROXY protocol support", deadline)).await
     }
 }

@@ -1,7 +1,7 @@
 //! Removes harmless errant transactions from a replica.
 //!
 //! Such a transaction takes the sequence number of the primary's next one, so in GTID strict mode the applier stops there. The
-//! primary cannot cover it, and only `RESET MASTER` takes a GTID back. The data and the relay logs stay.
+//! primary cannot cover it, and only `RESET MASTER` removes a GTID. The data and the relay logs stay.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use regent_core::Position;
 use regent_core::position::MariadbGtids;
 
 use super::Mariadb;
-use super::state::{Snapshot, numbers, parse};
+use super::state::{Snapshot, parse, sequences};
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::binlog_tail::BinlogTail;
 use crate::mysql_family::session::{Call, Session, literal};
@@ -26,16 +26,16 @@ impl ErrantTransactions for Mariadb {
         let Position::Mariadb(primary) = primary else { return Ok(None) };
         let call = &Call::new("inspect errant transactions", deadline);
         let sql = &mut self.logged.connect(call).await?;
-        let now = Snapshot::read(sql, call).await?;
-        let (me, logged) = (self.server_id(), parse(&now.binlog_state)?);
-        // Strict mode lets nothing follow them, so they are the end of the binlog.
-        let shared = without_own(&now.executed()?, me, primary).into_iter().filter(|(domain, ..)| *domain == 0);
+        let state = Snapshot::read(sql, call).await?;
+        let (own_id, logged) = (self.server_id(), parse(&state.binlog_state)?);
+        // In strict mode nothing can follow errant transactions, so they end the binlog.
+        let shared = without_errant(&state.executed()?, own_id, primary).into_iter().filter(|(domain, ..)| *domain == 0);
         let last_shared = shared.map(|(.., number)| number).max().unwrap_or(0);
-        let errant = last_shared.saturating_add(1)..=logged.newest_of(0, me);
+        let errant = last_shared.saturating_add(1)..=logged.newest_of(0, own_id);
         if errant.is_empty() {
             return Ok(None);
         }
-        check_harmless(sql, call, me, errant).await?;
+        check_harmless(sql, call, own_id, errant).await?;
         Ok(Some(Position::Mariadb(logged)))
     }
 
@@ -45,14 +45,14 @@ impl ErrantTransactions for Mariadb {
         let sql = &mut *self.control(call).await?;
         // A long statement may delay the stop. Nothing is changed yet, so that is no reason to kill the server.
         sql.run(call, "STOP SLAVE SQL_THREAD").await.map_err(|failed| call.error(Fault::Refused, failed.to_string()))?;
-        let now = Snapshot::read(sql, call).await?;
-        if now.channel.as_ref().is_some_and(|channel| channel.failed_in_statement) {
+        let state = Snapshot::read(sql, call).await?;
+        if state.channel.as_ref().is_some_and(|channel| channel.failed_in_statement) {
             return Err(call.error(Fault::Diverged, "an errant transaction interrupted a statement that cannot be rolled back"));
         }
-        if !now.read_only || parse(&now.binlog_state)? != *found {
+        if !state.read_only || parse(&state.binlog_state)? != *found {
             return Err(call.error(Fault::Refused, "clients are still logging statements on this replica"));
         }
-        reset(sql, call, &now.binlog_state, &without_own(found, self.server_id(), primary)).await?;
+        reset(sql, call, &state.binlog_state, &without_errant(found, self.server_id(), primary)).await?;
         // If the receiver has stopped too, this would discard the relay logs. The next freeze or follow replays them.
         if Snapshot::read(sql, call).await?.channel.is_some_and(|channel| !channel.receiver_stopped()) {
             sql.run(call, "START SLAVE SQL_THREAD").await?;
@@ -67,9 +67,9 @@ impl Mariadb {
     }
 }
 
-/// `state` with only those GTIDs of `me` that the primary has. The server takes the last entry of a domain for its newest.
-fn without_own(state: &MariadbGtids, me: u32, primary: &MariadbGtids) -> Vec<(u32, u32, u64)> {
-    let limit = |domain, server| if (domain, server) == (0, me) { primary.newest_of(0, me) } else { u64::MAX };
+/// `state` with only those GTIDs of `own_id` that the primary has. The server treats a domain's last entry as its newest.
+fn without_errant(state: &MariadbGtids, own_id: u32, primary: &MariadbGtids) -> Vec<(u32, u32, u64)> {
+    let limit = |domain, server| if (domain, server) == (0, own_id) { primary.newest_of(0, own_id) } else { u64::MAX };
     let mut kept: Vec<_> =
         state.origins().map(|(domain, server, number)| (domain, server, number.min(limit(domain, server)))).collect();
     kept.retain(|(.., number)| *number > 0);
@@ -77,13 +77,13 @@ fn without_own(state: &MariadbGtids, me: u32, primary: &MariadbGtids) -> Vec<(u3
     kept
 }
 
-async fn check_harmless(sql: &mut Session, call: &Call, me: u32, errant: RangeInclusive<u64>) -> Result<(), EngineError> {
+async fn check_harmless(sql: &mut Session, call: &Call, own_id: u32, errant: RangeInclusive<u64>) -> Result<(), EngineError> {
     let (mut tail, mut next) = (BinlogTail::open(sql, call).await?, *errant.end());
     while errant.contains(&next) {
-        let gtid = format!("0-{me}-{next}");
+        let gtid = format!("0-{own_id}-{next}");
         match tail.previous(sql, call).await? {
-            // It is of another domain, or was logged after the state was read.
-            Some(other) if numbers(&other.gtid).get(&0).is_none_or(|number| number > errant.end()) => {}
+            // It belongs to another domain, or was logged after the state was read.
+            Some(other) if sequences(&other.gtid).get(&0).is_none_or(|number| number > errant.end()) => {}
             Some(transaction) if transaction.gtid == gtid && transaction.is_harmless => next -= 1,
             _ => return Err(call.error(Fault::Diverged, format!("{gtid} may have changed data"))),
         }

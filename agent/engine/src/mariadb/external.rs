@@ -1,8 +1,8 @@
 //! A MariaDB source server: see [`crate::external`].
 //!
 //! ```text
-//!   close   a table is the mark ─► read_only ─► no events ─► all accounts but the cluster's are locked ─► everybody's session is ended
-//!   open    all of it back, the mark last
+//!   close   create marker table ─► read_only ─► stop events ─► lock all accounts but the cluster's ─► end all sessions
+//!   open    undo all of that, and drop the marker table last
 //! ```
 //!
 //! `read_only` stops neither privileged accounts nor scheduled events, and is lost at a restart. Account locks persist. Accounts
@@ -17,280 +17,282 @@ use super::state::parse;
 use super::{accounts, dump, read_only_bypass, write};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::examine::{Examined, family_outside};
-use crate::external::{ExternalServer, Look, Permit, Place};
+use crate::examine::{PreflightReport, family_source};
+use crate::external::{ExternalServer, Permit, SourceEndpoint, SourceStatus};
 use crate::host::Host;
 use crate::mysql_family::privileges::LoginPrivileges;
 use crate::mysql_family::session::{Call, PersistentConnection, Row, Session, SqlError, Target, literal};
-use crate::mysql_family::setup::SILENT;
+use crate::mysql_family::setup::NO_BINLOG;
 
-/// Accounts: somebody may hold a lock for a while.
-const CHANGES: Duration = Duration::from_secs(30);
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
-/// Kept back from the deadline for what follows once nobody writes.
-const RESERVE: Duration = Duration::from_secs(2);
+/// Account changes may have to wait for a lock.
+const DDL_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Time reserved for the steps after writes have stopped.
+const TIME_RESERVE: Duration = Duration::from_secs(2);
 
-const LOOK: &str = "SELECT @@GLOBAL.gtid_binlog_state AS state, @@version AS version, @@GLOBAL.read_only AS shut, \
+const STATUS_SQL: &str = "SELECT @@GLOBAL.gtid_binlog_state AS state, @@version AS version, @@GLOBAL.read_only AS shut, \
     @@GLOBAL.event_scheduler AS events, \
     (SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_SCHEMA = 'regent' AND TABLE_NAME = 'closed') AS closed, \
     (SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_SCHEMA = 'regent' AND TABLE_NAME = 'closed_events') AS had_events";
 
-/// Whom the closing has locked; of the same types as the server's own, which differ between versions.
-const MARK: &str = "CREATE TABLE IF NOT EXISTS regent.closed (PRIMARY KEY (User, Host)) ENGINE=InnoDB \
+/// The marker table lists the accounts that Regent has locked. It copies the server's column types, which vary by version.
+const CREATE_MARKER: &str = "CREATE TABLE IF NOT EXISTS regent.closed (PRIMARY KEY (User, Host)) ENGINE=InnoDB \
     SELECT User, Host FROM mysql.global_priv LIMIT 0";
-const NO_EVENTS: &str = "CREATE TABLE IF NOT EXISTS regent.closed_events (id INT PRIMARY KEY) ENGINE=InnoDB; \
+const STOP_EVENTS: &str = "CREATE TABLE IF NOT EXISTS regent.closed_events (id INT PRIMARY KEY) ENGINE=InnoDB; \
     SET GLOBAL event_scheduler = OFF";
 const LOCK: &str = "UPDATE mysql.global_priv p JOIN regent.closed c ON c.User = p.User AND c.Host = p.Host \
     SET p.Priv = JSON_SET(p.Priv, '$.account_locked', true); FLUSH PRIVILEGES";
 const UNLOCK: &str = "UPDATE mysql.global_priv p JOIN regent.closed c ON c.User = p.User AND c.Host = p.Host \
     SET p.Priv = JSON_REMOVE(p.Priv, '$.account_locked'); FLUSH PRIVILEGES; SET GLOBAL read_only = OFF";
-const NO_MARK: &str = "DROP TABLE IF EXISTS regent.closed_events; DROP TABLE IF EXISTS regent.closed";
+const DROP_MARKER: &str = "DROP TABLE IF EXISTS regent.closed_events; DROP TABLE IF EXISTS regent.closed";
 
-const TO_DO: &str = "block writes manually (`move_in.closed_by_hand`): SET GLOBAL read_only = ON, GLOBAL \
+const MANUAL_STEPS: &str = "block writes manually (`move_in.closed_by_hand`): SET GLOBAL read_only = ON, GLOBAL \
      event_scheduler = OFF (or through its provider), disconnect all clients, then repeat the cutover";
 
-/// Accounts, not roles, whom nobody has locked.
-pub(super) const OPEN: &str =
+/// Matches unlocked accounts, but no roles.
+pub(super) const IS_UNLOCKED: &str =
     "JSON_VALUE(Priv, '$.is_role') IS NULL AND COALESCE(JSON_VALUE(Priv, '$.account_locked'), '0') NOT IN ('1', 'true')";
 
-/// Everybody's sessions but this one, and those that only receive.
-const OTHERS: &str = "SELECT id FROM information_schema.PROCESSLIST WHERE id <> CONNECTION_ID() \
+/// All sessions except this one, system threads and replicas.
+const CLIENT_SESSIONS: &str = "SELECT id FROM information_schema.PROCESSLIST WHERE id <> CONNECTION_ID() \
     AND user NOT IN ('system user', 'event_scheduler') AND user NOT LIKE 'regent\\_m%' AND command NOT LIKE 'Binlog Dump%' \
     AND command NOT IN ('Daemon', 'Slave_IO', 'Slave_SQL', 'Slave_worker')";
 
-/// By a person's account, over the network.
-pub(super) struct Server {
+/// Reached over the network, with a user account.
+pub(super) struct SourceServer {
     config: Config,
-    place: Place,
+    endpoint: SourceEndpoint,
     target: Target,
-    looks: PersistentConnection,
+    monitor: PersistentConnection,
 }
 
-/// By which the accounts there are known for this cluster's.
-fn remark(cluster: &str) -> String {
+/// The comment on the `regent` schema that identifies the accounts on the source as this cluster's.
+fn schema_comment(cluster: &str) -> String {
     format!("of the cluster {cluster}, which moves in")
 }
 
-/// Whom nobody has locked yet, but the account that the cluster was given: people open the server by it.
+/// Locks all unlocked accounts except the migration `login`, which operators need to unblock the server.
 fn lock_sql(login: &str) -> String {
     format!(
         "INSERT IGNORE INTO regent.closed SELECT User, Host FROM mysql.global_priv WHERE User NOT LIKE 'regent%' AND User <> {} \
-         AND {OPEN}; {LOCK}",
+         AND {IS_UNLOCKED}; {LOCK}",
         literal(login)
     )
 }
 
-// === impl Server ===
-
-impl Server {
-    pub(super) fn new(config: &Config, place: &Place) -> Self {
-        let way = config.wire.way(EngineKind::Mariadb, MemberId::OUTSIDE, &place.host, place.port);
-        let target = Target::new(&place.host, place.port, &place.login, &place.password).by(way).only_verified(place.is_site);
-        Self { config: config.clone(), place: place.clone(), looks: PersistentConnection::new(target.clone()), target }
+impl SourceServer {
+    pub(super) fn new(config: &Config, endpoint: &SourceEndpoint) -> Self {
+        let tunnel = config.wire.tunnel(EngineKind::Mariadb, MemberId::SOURCE, &endpoint.host, endpoint.port);
+        let target = Target::new(&endpoint.host, endpoint.port, &endpoint.login, &endpoint.password)
+            .via(tunnel)
+            .only_verified(endpoint.is_site);
+        Self { config: config.clone(), endpoint: endpoint.clone(), monitor: PersistentConnection::new(target.clone()), target }
     }
 
-    fn named(&self, failed: SqlError) -> EngineError {
-        let Place { host, port, login, .. } = &self.place;
+    fn with_address(&self, failed: SqlError) -> EngineError {
+        let SourceEndpoint { host, port, login, .. } = &self.endpoint;
         EngineError { detail: format!("{host}:{port} as {login}: {}", failed.error.detail), ..failed.error }
     }
 
     async fn connect(&self, call: &Call) -> Result<Session, EngineError> {
-        self.target.connect(call).await.map_err(|failed| self.named(failed))
+        self.target.connect(call).await.map_err(|failed| self.with_address(failed))
     }
 
-    /// What it changes on one server is no history, if the login may say so: whether it is. Accounts at another site go to all servers there.
-    async fn connect_to_change(&self, call: &Call) -> Result<(Session, bool), EngineError> {
+    /// Disables binary logging if the login is allowed to, and returns whether changes are still logged. At another site they
+    /// always are, so that accounts reach all its servers.
+    async fn admin_session(&self, call: &Call) -> Result<(Session, bool), EngineError> {
         let mut session = self.connect(call).await?;
-        let is_logged = self.place.is_site || LoginPrivileges::ask(&mut session, call).await?.is_limited();
+        let is_logged = self.endpoint.is_site || LoginPrivileges::read(&mut session, call).await?.is_limited();
         if !is_logged {
-            session.run(call, SILENT).await?;
+            session.run(call, NO_BINLOG).await?;
         }
         Ok((session, is_logged))
     }
 
-    /// The same, while the `permit` holds.
-    async fn change(&self, call: &Call, permit: &dyn Permit) -> Result<(Session, bool), EngineError> {
-        let connected = self.connect_to_change(call).await?;
+    /// Like [`Self::admin_session`], but fails if `permit` has lapsed.
+    async fn permitted_session(&self, call: &Call, permit: &dyn Permit) -> Result<(Session, bool), EngineError> {
+        let connected = self.admin_session(call).await?;
         match permit.holds().await {
             true => Ok(connected),
             false => Err(call.error(Fault::Refused, "another agent is now the coordinator")),
         }
     }
 
-    /// A look, which refuses a server that others write to.
-    async fn look_alone(session: &mut Session, call: &Call) -> Result<Row, EngineError> {
-        let now = session.row(call, LOOK).await?.unwrap_or_default();
-        let receives = session.rows(call, "SHOW ALL SLAVES STATUS").await?;
-        if receives.iter().any(|row| row.text("Slave_IO_Running") != "No" || row.text("Slave_SQL_Running") == "Yes") {
-            let words = "it replicates from another server, whose writes cannot be blocked here: STOP ALL SLAVES first";
-            return Err(call.error(Fault::Refused, words));
+    /// Reads the status. Fails if the source replicates from another server.
+    async fn standalone_status(session: &mut Session, call: &Call) -> Result<Row, EngineError> {
+        let status = session.row(call, STATUS_SQL).await?.unwrap_or_default();
+        let channels = session.rows(call, "SHOW ALL SLAVES STATUS").await?;
+        if channels.iter().any(|row| row.text("Slave_IO_Running") != "No" || row.text("Slave_SQL_Running") == "Yes") {
+            let detail = "it replicates from another server, whose writes cannot be blocked here: STOP ALL SLAVES first";
+            return Err(call.error(Fault::Refused, detail));
         }
-        Ok(now)
+        Ok(status)
     }
 
-    async fn shut(&self, session: &mut Session, call: &Call) -> Result<Position, EngineError> {
-        let now = Self::look_alone(session, call).await?;
-        if now.flag("shut") && !now.flag("closed") {
-            let words = "read_only was set outside Regent: SET GLOBAL read_only = OFF, then repeat the cutover";
-            return Err(call.error(Fault::Refused, words));
+    async fn block_writes(&self, session: &mut Session, call: &Call) -> Result<Position, EngineError> {
+        let status = Self::standalone_status(session, call).await?;
+        if status.flag("shut") && !status.flag("closed") {
+            let detail = "read_only was set outside Regent: SET GLOBAL read_only = OFF, then repeat the cutover";
+            return Err(call.error(Fault::Refused, detail));
         }
-        // First: an attempt that fails may leave it half closed, and is taken back by that.
-        session.run(call, MARK).await?;
-        write::read_only(session, call, call.left().saturating_sub(RESERVE)).await?;
-        self.keep_shut(session, call, now.flag("events")).await?;
-        let last = session.row(call, LOOK).await?.unwrap_or_default();
+        // The marker comes first, so that a partly failed attempt can be undone.
+        session.run(call, CREATE_MARKER).await?;
+        write::set_read_only(session, call, call.remaining().saturating_sub(TIME_RESERVE)).await?;
+        self.evict_clients(session, call, status.flag("events")).await?;
+        let last = session.row(call, STATUS_SQL).await?.unwrap_or_default();
         if !last.flag("shut") || !last.flag("closed") {
             return Err(call.error(Fault::Refused, "another session re-enabled writes concurrently"));
         }
         Ok(Position::Mariadb(parse(last.text("state"))?))
     }
 
-    /// Nobody gets in, and nobody is left.
-    async fn keep_shut(&self, session: &mut Session, call: &Call, events: bool) -> Result<(), EngineError> {
+    /// Blocks new logins and ends all client sessions.
+    async fn evict_clients(&self, session: &mut Session, call: &Call, events: bool) -> Result<(), EngineError> {
         if events {
-            session.run(call, NO_EVENTS).await?;
+            session.run(call, STOP_EVENTS).await?;
         }
-        session.run(call, &lock_sql(&self.place.login)).await?;
-        // Two clean looks: one that logged in just before may be in no list yet.
-        let mut clean = 0;
-        while clean < 2 {
-            let others = session.rows(call, OTHERS).await?;
-            clean = if others.is_empty() { clean + 1 } else { 0 };
-            for other in &others {
-                // It may have left.
-                let _gone = session.run(call, &format!("KILL CONNECTION {}", other.text("id"))).await;
+        session.run(call, &lock_sql(&self.endpoint.login)).await?;
+        // Requires two empty polls, because a session that has just logged in may not be listed yet.
+        let mut empty_polls = 0;
+        while empty_polls < 2 {
+            let clients = session.rows(call, CLIENT_SESSIONS).await?;
+            empty_polls = if clients.is_empty() { empty_polls + 1 } else { 0 };
+            for client in &clients {
+                // The session may already have ended.
+                let _gone = session.run(call, &format!("KILL CONNECTION {}", client.text("id"))).await;
             }
-            if call.left() < LOOK_AGAIN * 2 {
+            if call.remaining() < POLL_INTERVAL * 2 {
                 return Err(call.error(Fault::Timeout, "its client sessions did not end"));
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 }
 
 #[async_trait]
-impl ExternalServer for Server {
-    async fn examine(&self, members: &[MemberId]) -> Result<Examined, EngineError> {
-        let call = Call::new("query the source server", CHANGES);
-        let ours = format!(
+impl ExternalServer for SourceServer {
+    async fn examine(&self, members: &[MemberId]) -> Result<PreflightReport, EngineError> {
+        let call = Call::new("query the source server", DDL_TIMEOUT);
+        let prepared = format!(
             "SELECT COUNT(*) AS ours FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = 'regent' AND SCHEMA_COMMENT = {}",
-            literal(&remark(&self.config.cluster))
+            literal(&schema_comment(&self.config.cluster))
         );
-        let ours = self.connect(&call).await?.row(&call, &ours).await?.unwrap_or_default().flag("ours");
-        family_outside::examine(EngineKind::Mariadb, &self.target, &self.config, members, ours, &self.place).await
+        let prepared = self.connect(&call).await?.row(&call, &prepared).await?.unwrap_or_default().flag("ours");
+        family_source::examine(EngineKind::Mariadb, &self.target, &self.config, members, prepared, &self.endpoint).await
     }
 
     async fn admit(&self, members: &[MemberId]) -> Result<(), EngineError> {
-        let call = Call::new("create accounts on the source server", CHANGES);
-        let (mut session, is_logged) = self.connect_to_change(&call).await?;
-        let admit = match (self.place.is_site, is_logged) {
-            (true, _) => accounts::admit_member_everywhere,
-            (false, true) => accounts::admit_member_by_statements,
-            (false, false) => accounts::admit_member,
+        let call = Call::new("create accounts on the source server", DDL_TIMEOUT);
+        let (mut session, is_logged) = self.admin_session(&call).await?;
+        let build_sql = match (self.endpoint.is_site, is_logged) {
+            (true, _) => accounts::member_sql_logged,
+            (false, true) => accounts::member_sql_unprivileged,
+            (false, false) => accounts::member_sql,
         };
-        let own: String = members.iter().map(|member| admit(&self.config, *member)).collect();
-        if self.place.is_site {
-            return Ok(session.run(&call, &own).await?);
+        let accounts_sql: String = members.iter().map(|member| build_sql(&self.config, *member)).collect();
+        if self.endpoint.is_site {
+            return Ok(session.run(&call, &accounts_sql).await?);
         }
-        let mark = format!("CREATE DATABASE IF NOT EXISTS regent COMMENT {}", literal(&remark(&self.config.cluster)));
-        Ok(session.run(&call, &format!("{mark}; {own}")).await?)
+        let schema_sql =
+            format!("CREATE DATABASE IF NOT EXISTS regent COMMENT {}", literal(&schema_comment(&self.config.cluster)));
+        Ok(session.run(&call, &format!("{schema_sql}; {accounts_sql}")).await?)
     }
 
-    async fn look(&self, deadline: Duration) -> Result<Look, EngineError> {
+    async fn look(&self, deadline: Duration) -> Result<SourceStatus, EngineError> {
         let call = Call::new("inspect the source server", deadline);
-        let mut session = self.looks.lock(&call).await.map_err(|failed| self.named(failed))?;
-        let row = session.row(&call, LOOK).await?.unwrap_or_default();
-        let (shut, closed, by_hand) = (row.flag("shut"), row.flag("closed"), self.place.closed_by_hand);
-        let trouble = "it is not writable (read_only): set `move_in.from` to the writable server";
+        let mut session = self.monitor.lock(&call).await.map_err(|failed| self.with_address(failed))?;
+        let row = session.row(&call, STATUS_SQL).await?.unwrap_or_default();
+        let (read_only, closed, by_hand) = (row.flag("shut"), row.flag("closed"), self.endpoint.closed_by_hand);
+        let problem = "it is not writable (read_only): set `move_in.from` to the writable server";
         let to_do = match by_hand {
-            true if !shut || row.flag("events") => TO_DO.to_owned(),
-            true => read_only_bypass::told(&mut session, &call, &self.place.login, &row).await?.unwrap_or_default(),
+            true if !read_only || row.flag("events") => MANUAL_STEPS.to_owned(),
+            true => read_only_bypass::problem(&mut session, &call, &self.endpoint.login, &row).await?.unwrap_or_default(),
             false => String::new(),
         };
-        Ok(Look {
+        Ok(SourceStatus {
             position: Position::Mariadb(parse(row.text("state"))?),
             system_id: String::new(),
             version: row.text("version").to_owned(),
             closed,
-            writable: !shut && !closed,
-            trouble: if shut && !closed && !by_hand { trouble.to_owned() } else { String::new() },
+            writable: !read_only && !closed,
+            trouble: if read_only && !closed && !by_hand { problem.to_owned() } else { String::new() },
             to_do,
         })
     }
 
     async fn copy(&self, host: &dyn Host, members: &[MemberId]) -> Result<bool, EngineError> {
-        dump::take(host, &self.config, &self.place, &self.target, members).await.map(|()| true)
+        dump::copy_source(host, &self.config, &self.endpoint, &self.target, members).await.map(|()| true)
     }
 
-    /// Settings do not lie in the data: people say them on the members.
+    /// The data contain no parameters. The operator configures them on the members.
     async fn inherit(&self, _host: &dyn Host) -> Result<(), EngineError> {
         Ok(())
     }
 
     async fn close(&self, permit: &dyn Permit, deadline: Duration) -> Result<Position, EngineError> {
         let call = Call::new("block writes on the source server", deadline);
-        let (mut session, is_logged) = self.change(&call, permit).await?;
-        // At another site all is logged, whatever the login may do.
+        let (mut session, is_logged) = self.permitted_session(&call, permit).await?;
+        // At another site everything is logged, whatever the login's privileges.
         let is_limited =
-            if self.place.is_site { LoginPrivileges::ask(&mut session, &call).await?.is_limited() } else { is_logged };
+            if self.endpoint.is_site { LoginPrivileges::read(&mut session, &call).await?.is_limited() } else { is_logged };
         if is_limited {
-            // Before anything is made there: it would be history.
+            // Fails before creating anything, because that would be binlogged.
             return Err(call.error(Fault::Refused, "the login has no SUPER, and cannot block writes: stop the server"));
         }
-        self.shut(&mut session, &call).await
+        self.block_writes(&mut session, &call).await
     }
 
-    /// `read_only` binds neither who has all rights nor a statement that has begun: nobody may be there.
+    /// `read_only` stops neither privileged accounts nor running statements, so no client may be connected.
     async fn closed(&self, deadline: Duration) -> Result<Position, EngineError> {
         let call = Call::new("verify that writes have stopped on the source server", deadline);
         let mut session = self.connect(&call).await?;
-        let mut others = format!("{OTHERS} AND user <> {}", literal(&self.place.login));
-        if LoginPrivileges::ask(&mut session, &call).await?.is_limited() {
-            // The provider's own, which nobody can end.
-            others += " AND host NOT REGEXP '^(localhost|127[.]0[.]0[.]1|::1)(:|$)'";
+        let mut clients_sql = format!("{CLIENT_SESSIONS} AND user <> {}", literal(&self.endpoint.login));
+        if LoginPrivileges::read(&mut session, &call).await?.is_limited() {
+            // Local sessions are the provider's, and cannot be ended.
+            clients_sql += " AND host NOT REGEXP '^(localhost|127[.]0[.]0[.]1|::1)(:|$)'";
         }
         let mut last = Row::default();
-        // One that logged in just before may be in no list yet; and the first look may be older than the end of writes.
+        // Checks twice: a new session may not be listed yet, and the first status may predate the last write.
         for _ in 0..2 {
-            last = Self::look_alone(&mut session, &call).await?;
+            last = Self::standalone_status(&mut session, &call).await?;
             if !last.flag("shut") || last.flag("events") {
-                return Err(call.error(Fault::Refused, TO_DO));
+                return Err(call.error(Fault::Refused, MANUAL_STEPS));
             }
-            // Before their sessions are counted: an application may connect for each write.
-            if let Some(who) = read_only_bypass::told(&mut session, &call, &self.place.login, &last).await? {
-                return Err(call.error(Fault::Refused, who));
+            // Checks the accounts before the sessions, because an application may connect for each write.
+            if let Some(problem) = read_only_bypass::problem(&mut session, &call, &self.endpoint.login, &last).await? {
+                return Err(call.error(Fault::Refused, problem));
             }
-            let there = session.rows(&call, &others).await?.len();
-            if there > 0 {
-                return Err(call.error(Fault::Refused, format!("{there} of its clients are still connected: {TO_DO}")));
+            let count = session.rows(&call, &clients_sql).await?.len();
+            if count > 0 {
+                return Err(call.error(Fault::Refused, format!("{count} of its clients are still connected: {MANUAL_STEPS}")));
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(Position::Mariadb(parse(last.text("state"))?))
     }
 
-    /// A restart has forgotten `read_only`.
+    /// A restart resets `read_only`.
     async fn keep_out(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("block clients on the old server", deadline);
-        let (mut session, _) = self.connect_to_change(&call).await?;
-        let now = session.row(&call, LOOK).await?.unwrap_or_default();
-        if now.flag("closed") && (!now.flag("shut") || now.flag("events")) {
+        let (mut session, _) = self.admin_session(&call).await?;
+        let status = session.row(&call, STATUS_SQL).await?.unwrap_or_default();
+        if status.flag("closed") && (!status.flag("shut") || status.flag("events")) {
             session.run(&call, "SET GLOBAL read_only = ON").await?;
-            self.keep_shut(&mut session, &call, now.flag("events")).await?;
+            self.evict_clients(&mut session, &call, status.flag("events")).await?;
         }
         Ok(())
     }
 
     async fn open(&self, permit: &dyn Permit, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("unblock the source server", deadline);
-        let (mut session, _) = self.change(&call, permit).await?;
-        let now = session.row(&call, LOOK).await?.unwrap_or_default();
-        if !now.flag("closed") {
+        let (mut session, _) = self.permitted_session(&call, permit).await?;
+        let status = session.row(&call, STATUS_SQL).await?.unwrap_or_default();
+        if !status.flag("closed") {
             return Ok(());
         }
-        let events = if now.flag("had_events") { "; SET GLOBAL event_scheduler = ON" } else { "" };
-        Ok(session.run(&call, &format!("{UNLOCK}{events}; {NO_MARK}")).await?)
+        let events = if status.flag("had_events") { "; SET GLOBAL event_scheduler = ON" } else { "" };
+        Ok(session.run(&call, &format!("{UNLOCK}{events}; {DROP_MARKER}")).await?)
     }
 }
 
@@ -299,7 +301,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_account_that_the_cluster_was_given_stays_open() {
+    fn migration_login_is_not_locked() {
         let sql = lock_sql("it's me");
         assert!(sql.contains("User <> 'it''s me'") && sql.contains("User NOT LIKE 'regent%'"), "{sql}");
     }

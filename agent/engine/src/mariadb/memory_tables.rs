@@ -4,24 +4,24 @@
 //! correct: its replicas empty theirs. On a replica it is an errant transaction with the sequence number of the primary's next
 //! one, which then cannot be applied.
 
-use super::relay::STATEMENT;
+use super::relay::SQL_TIMEOUT;
 use crate::mysql_family::copy::NO_VIEW;
 use crate::mysql_family::session::{Call, Session, SqlError, identifier};
 
-const LIST: &str = "SELECT table_schema AS db, table_name AS name FROM information_schema.tables \
+const LIST_TABLES: &str = "SELECT table_schema AS db, table_name AS name FROM information_schema.tables \
     WHERE engine = 'MEMORY' AND table_schema NOT IN ('information_schema', 'performance_schema')";
 
-/// Opens them on a replica, before its applier and its clients do. The session must write no binlog. What fails keeps nobody from
-/// following.
+/// Opens the tables on a replica, before its applier and clients do. The session must write no binlog. A failure does not prevent
+/// replication.
 pub(super) async fn open(sql: &mut Session, call: &Call) {
-    let call = &call.within(STATEMENT.min(call.left() / 2));
+    let call = &call.within(SQL_TIMEOUT.min(call.remaining() / 2));
     if let Err(failed) = open_all(sql, call).await {
         tracing::warn!(error = %failed, "cannot open the MEMORY tables: reading one may make this replica diverge from its primary");
     }
 }
 
 async fn open_all(sql: &mut Session, call: &Call) -> Result<(), SqlError> {
-    for table in sql.rows(call, LIST).await? {
+    for table in sql.rows(call, LIST_TABLES).await? {
         let name = format!("{}.{}", identifier(table.text("db")), identifier(table.text("name")));
         sql.run(call, &format!("DO (SELECT COUNT(*) FROM {name} {NO_VIEW})")).await?;
     }

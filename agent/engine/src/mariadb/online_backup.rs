@@ -5,7 +5,7 @@ use std::time::Duration;
 use regent_core::position::MariadbGtids;
 
 use super::Mariadb;
-use super::copy::copied_at;
+use super::copy::backup_gtids;
 use super::state::parse;
 use crate::error::EngineError;
 use crate::mysql_family::clients::IS_CLIENT;
@@ -16,7 +16,7 @@ impl Mariadb {
     pub async fn backup_blocks_clients(&self, deadline: Duration) -> Result<bool, EngineError> {
         let call = Call::new("watch the backup lock", deadline);
         let sql = format!("SELECT 1 FROM information_schema.PROCESSLIST WHERE state = 'Waiting for backup lock' AND {IS_CLIENT}");
-        Ok(!self.watch.lock(&call).await?.rows(&call, &sql).await?.is_empty())
+        Ok(!self.monitor.lock(&call).await?.rows(&call, &sql).await?.is_empty())
     }
 
     /// The position of a backup whose position file has this `line`, and the line with that position.
@@ -27,9 +27,9 @@ impl Mariadb {
         let mut fields = line.split('\t');
         let [file, offset] = [(); 2].map(|()| fields.next().unwrap_or_default().trim());
         let sql = format!("SELECT BINLOG_GTID_POS({}, {}) AS logged", literal(file), literal(offset));
-        let row = self.watch.lock(&call).await?.row(&call, &sql).await?;
+        let row = self.monitor.lock(&call).await?.row(&call, &sql).await?;
         let logged = row.as_ref().map_or("", |row| row.text("logged"));
-        let newest = parse(&format!("{logged},{}", copied_at(line)))?.newest_per_domain();
+        let newest = parse(&format!("{logged},{}", backup_gtids(line)))?.newest_per_domain();
         Ok((parse(&newest)?, format!("{file}\t{offset}\t{newest}\n")))
     }
 }

@@ -15,21 +15,22 @@ use crate::passwords::{self, Passwords};
 #[async_trait]
 impl Passwords for Mariadb {
     fn own(&self) -> [&Secret; 2] {
-        passwords::own(&self.config)
+        passwords::current(&self.config)
     }
 
     async fn change(&self, to: [&str; 2], deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("change the passwords", deadline);
-        let late = || call.error(Fault::Refused, "another agent write is in progress");
-        // `read_only` does not bind the agent: no write of its own may come after a demotion.
-        let _turn = tokio::time::timeout_at(call.until, self.logged_write.lock()).await.map_err(|_| late())?;
+        let busy = || call.error(Fault::Refused, "another agent write is in progress");
+        // The agent bypasses `read_only`, so this lock keeps its write from following a demotion.
+        let _guard = tokio::time::timeout_at(call.deadline, self.logged_write.lock()).await.map_err(|_| busy())?;
         let mut session = self.logged.connect(&call).await?;
         let writable = session.is_writable(&call).await?;
         if !writable {
             return Err(call.error(Fault::ReadOnly, "the server is no longer the primary"));
         }
         let [agent, member] = to.map(|password| hash(&Secret::new(password)));
-        // As rows, for no policy for passwords, here or on a replica, may refuse them; as statements, for a replica that lacks a row.
+        // Updates the grant table directly, so that no password policy here or on a replica refuses it. Logs statements, in case
+        // a replica lacks a row.
         let set = |hash: &str| format!("UPDATE mysql.global_priv SET Priv = JSON_SET(Priv, '$.authentication_string', '{hash}')");
         let sql = format!(
             "SET SESSION binlog_format = STATEMENT; {} WHERE User REGEXP '^regent_m[0-9]+(_async)?$'; \

@@ -38,12 +38,12 @@ impl ProxyLookups for Mariadb {
         let tables = session.rows(&call, &format!("{limit} {TABLES}")).await?;
         let (sequences, tables): (Vec<_>, Vec<_>) = tables.iter().partition(|row| row.text("table_type") == "SEQUENCE");
         definitions.extend(sequences.iter().map(|row| Definition::new("SEQUENCE", row.text("table_name"), Some(""))));
-        // A default can reach no other state than that of a sequence.
+        // Sequences are the only state that a column default can access.
         if sequences.is_empty() {
             return Ok(Some(definitions));
         }
         for table in tables {
-            let has_time = call.left() > deadline / 2;
+            let has_time = call.remaining() > deadline / 2;
             let defaults = if has_time { sequence_defaults(&mut session, &call, table).await } else { None };
             definitions.push(Definition::new("DEFAULT", table.text("table_name"), defaults.as_deref()));
         }
@@ -68,13 +68,13 @@ impl ProxyLookups for Mariadb {
 /// a view, and its lock keeps one from taking the table's name.
 async fn sequence_defaults(session: &mut Session, call: &Call, table: &Row) -> Option<String> {
     let name = format!("{}.{}", identifier(table.text("table_schema")), identifier(table.text("table_name")));
-    let at_once = "SET STATEMENT lock_wait_timeout = 0 FOR";
-    let sql = format!("{at_once} HANDLER {name} OPEN AS held; {at_once} SHOW CREATE TABLE {name}; HANDLER held CLOSE");
-    let Ok(shown) = session.row(call, &sql).await else {
+    let no_wait = "SET STATEMENT lock_wait_timeout = 0 FOR";
+    let sql = format!("{no_wait} HANDLER {name} OPEN AS held; {no_wait} SHOW CREATE TABLE {name}; HANDLER held CLOSE");
+    let Ok(row) = session.row(call, &sql).await else {
         let _may_not_be_open = session.run(call, "HANDLER held CLOSE").await;
         return None;
     };
-    Some(shown?.optional("Create Table")?.lines().filter(|line| line.contains("val(")).collect())
+    Some(row?.optional("Create Table")?.lines().filter(|line| line.contains("val(")).collect())
 }
 
 /// An account lists its further methods in `auth_or`, such as the old password during a rotation.

@@ -1,37 +1,42 @@
 //! Accounts that `read_only` does not keep from writing.
 
-use super::external::OPEN;
+use super::external::IS_UNLOCKED;
 use crate::error::EngineError;
-use crate::examine::some;
+use crate::examine::short_list;
 use crate::mysql_family::session::{Call, Row, Session, literal};
 
-/// SUPER and READ_ONLY ADMIN, as the server's own table has them. Which of them passes `read_only` differs between versions.
-const PASSES: u64 = (1 << 15) | (1 << 33);
+/// The bits of SUPER and READ_ONLY ADMIN in the grant table. Which of them bypasses `read_only` depends on the version.
+const BYPASS_BITS: u64 = (1 << 15) | (1 << 33);
 
-/// Members would get the lock, too, and keep it for good.
+/// Without `sql_log_bin = 0`, the lock would replicate to the members and stay there.
 const REMEDY: &str =
     "for each, on that server: SET SESSION sql_log_bin = 0; ALTER USER … ACCOUNT LOCK; or revoke READ_ONLY ADMIN";
 
-/// Those that nobody has locked and that come from other machines, though none of them may be there at the moment; `now` is a look. The
-/// right may be a role's. `None` where there are none.
-pub(super) async fn told(session: &mut Session, call: &Call, login: &str, now: &Row) -> Result<Option<String>, EngineError> {
-    // The level that binds everybody (from 12 on).
-    if now.text("shut").eq_ignore_ascii_case("NO_LOCK_NO_ADMIN") {
+/// Describes the unlocked remote accounts that have such a privilege, directly or through a role, whether connected or not.
+/// `None` if there are none. `status` is the source's status row.
+pub(super) async fn problem(
+    session: &mut Session,
+    call: &Call,
+    login: &str,
+    status: &Row,
+) -> Result<Option<String>, EngineError> {
+    // This level (from version 12) applies to all accounts.
+    if status.text("shut").eq_ignore_ascii_case("NO_LOCK_NO_ADMIN") {
         return Ok(None);
     }
-    let who = session.rows(call, &sql(login)).await?;
-    let who: Vec<String> = who.iter().map(|row| row.text("who").to_owned()).collect();
-    let words = || format!("read_only does not keep these accounts from writing: {}; {REMEDY}", some(&who));
-    Ok((!who.is_empty()).then(words))
+    let accounts = session.rows(call, &sql(login)).await?;
+    let accounts: Vec<String> = accounts.iter().map(|row| row.text("who").to_owned()).collect();
+    let message = || format!("read_only does not keep these accounts from writing: {}; {REMEDY}", short_list(&accounts));
+    Ok((!accounts.is_empty()).then(message))
 }
 
 fn sql(login: &str) -> String {
     format!(
         "WITH RECURSIVE may (User, Host) AS (SELECT User, Host FROM mysql.global_priv \
-         WHERE CAST(JSON_VALUE(Priv, '$.access') AS UNSIGNED) & {PASSES} \
+         WHERE CAST(JSON_VALUE(Priv, '$.access') AS UNSIGNED) & {BYPASS_BITS} \
          UNION SELECT m.User, m.Host FROM mysql.roles_mapping m JOIN may ON may.User = m.Role AND may.Host = '') \
          SELECT CONCAT(p.User, '@', p.Host) AS who FROM mysql.global_priv p JOIN may ON may.User = p.User AND may.Host = p.Host \
-         WHERE {OPEN} AND p.Host NOT IN ('localhost', '127.0.0.1', '::1', @@hostname) AND p.User <> {}",
+         WHERE {IS_UNLOCKED} AND p.Host NOT IN ('localhost', '127.0.0.1', '::1', @@hostname) AND p.User <> {}",
         literal(login)
     )
 }
@@ -41,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn either_right_counts_and_the_cluster_keeps_its_own_account() {
+    fn query_covers_both_privileges_and_skips_the_migration_login() {
         let sql = sql("it's me");
         assert!(sql.contains("& 8589967360 ") && sql.contains("p.User <> 'it''s me'"), "{sql}");
     }

@@ -9,10 +9,7 @@ use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::mysql_family::session::{Call, Session};
 
-/// Pause between two attempts to apply what was received.
-const RECOVER_AGAIN: Duration = Duration::from_millis(100);
-
-// === impl Mariadb ===
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Mariadb {
     /// See [`crate::traits::Lifecycle::recover`].
@@ -20,10 +17,10 @@ impl Mariadb {
         let call = Call::new("recover the relay log", deadline);
         loop {
             match self.recover_once(host, &call).await {
-                // The kept connection was to the server that has ended; or a statement hangs, and another session may not.
-                Err(error) if matches!(error.fault, Fault::Unreachable | Fault::Timeout) && call.left() > RECOVER_AGAIN => {
+                // The persistent connection was to the previous server process, or a statement hangs and a new session may succeed.
+                Err(error) if matches!(error.fault, Fault::Unreachable | Fault::Timeout) && call.remaining() > RETRY_DELAY => {
                     tracing::warn!(%error, "the relay log is not fully applied yet, trying again");
-                    tokio::time::sleep(RECOVER_AGAIN).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 other => return other,
             }
@@ -32,14 +29,14 @@ impl Mariadb {
 
     async fn recover_once(&self, host: &dyn Host, call: &Call) -> Result<(), EngineError> {
         let mut sql = self.control(call).await?;
-        if !self.upgraded.swap(true, Ordering::Relaxed) {
-            let failed = upgrade::where_needed(host, &mut sql, call, &self.config).await;
-            self.known().outdated = failed;
+        if !self.upgrade_checked.swap(true, Ordering::Relaxed) {
+            let failed = upgrade::run_if_needed(host, &mut sql, call, &self.config).await;
+            self.review_state().outdated = failed;
         }
-        copy::take_position(&mut sql, call, &self.config).await?;
+        copy::init_position(&mut sql, call, &self.config).await?;
         let replayed = self.replay(&mut sql, call).await;
         if replayed.as_ref().is_err_and(|error| error.fault == Fault::Diverged) {
-            // Whoever calls this knows now. By force, it may be promoted as it is.
+            // The caller now knows of the divergence. A forced failover may promote the server as it is.
             self.replayed.store(true, Ordering::Relaxed);
         }
         replayed
@@ -49,9 +46,9 @@ impl Mariadb {
         if self.replayed.load(Ordering::Relaxed) {
             return Ok(());
         }
-        // A receiver has told what it holds since the start: it began after a replay.
-        let told = Snapshot::read(sql, call).await?.channel.is_some_and(|channel| !channel.received.is_empty());
-        if !told {
+        // If a receiver has reported a position since the server's start, a replay has preceded it.
+        let has_received = Snapshot::read(sql, call).await?.channel.is_some_and(|channel| !channel.received.is_empty());
+        if !has_received {
             relay::replay(sql, call).await?;
         }
         self.replayed.store(true, Ordering::Relaxed);

@@ -8,78 +8,75 @@ use super::{Mariadb, upgrade};
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::session::{Call, Session};
 
-/// Tables whose rows a crash may leave otherwise than the replicas have them. `MEMORY` promises nothing at all.
-const TABLES: &str = "\
+/// Tables that may differ from the replicas after a crash. `MEMORY` is omitted, because it promises no durability.
+const UNSAFE_TABLES: &str = "\
     SET STATEMENT max_statement_time = 4 FOR \
     SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME, ' (', ENGINE, ')') AS name FROM information_schema.TABLES \
     WHERE TABLE_SCHEMA NOT IN ('information_schema', 'performance_schema', 'mysql', 'sys', 'regent') \
     AND TABLE_TYPE IN ('BASE TABLE', 'SYSTEM VERSIONED') AND ENGINE IN ('Aria', 'MyISAM', 'ARCHIVE', 'CSV') \
     ORDER BY name LIMIT 4";
-/// So many are named.
-const NAMED: usize = 3;
-/// The server reads the definition of each table for this list: it may take a thousandth of the time.
-const SHARE: u32 = 1000;
-const OFTEN: Duration = Duration::from_secs(60);
+const MAX_LISTED: usize = 3;
+/// The query reads every table's definition, so it may run for only a thousandth of the time.
+const PAUSE_FACTOR: u32 = 1000;
+const MIN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What the looks before this one have found.
+/// The results of earlier checks.
 #[derive(Default)]
 pub(super) struct ReviewState {
-    /// Why the system tables are not of the server's version.
+    /// Why the system tables do not match the server's version.
     pub(super) outdated: Option<EngineError>,
-    tables: Vec<String>,
-    /// When they are listed again.
-    next: Option<Instant>,
+    unsafe_tables: Vec<String>,
+    next_scan: Option<Instant>,
 }
-
-// === impl Mariadb ===
 
 impl Mariadb {
     /// See [`crate::traits::Health::review`].
-    pub(super) async fn review_now(&self, call: Call) -> Result<(), EngineError> {
-        // A session of its own: somebody may hold these tables locked, and the kept ones are never to wait for that.
+    pub(super) async fn run_review(&self, call: Call) -> Result<(), EngineError> {
+        // Uses a separate session, because a client may have locked these tables and persistent connections must never wait for
+        // that.
         let mut sql = self.logged.connect(&call).await?;
-        if let Some(series) = upgrade::of_newer(&mut sql, &call, &self.config).await? {
-            return Err(call.error(Fault::Diverged, format!("its system schema, which MariaDB {series} has changed,")));
+        if let Some(version) = upgrade::newer_schema(&mut sql, &call, &self.config).await? {
+            return Err(call.error(Fault::Diverged, format!("its system schema, which MariaDB {version} has changed,")));
         }
-        let outdated = self.known().outdated.clone();
-        // An agent that found its server running does not know how the upgrade has ended.
-        if outdated.is_some() || !self.upgraded.load(Ordering::Relaxed) {
+        let outdated = self.review_state().outdated.clone();
+        // An agent that started after its server does not know the outcome of the upgrade.
+        if outdated.is_some() || !self.upgrade_checked.load(Ordering::Relaxed) {
             if upgrade::is_needed(&mut sql, &call, &self.config).await? {
-                return Err(outdated.unwrap_or_else(upgrade::unknown));
+                return Err(outdated.unwrap_or_else(upgrade::outdated_error));
             }
-            // A person has done it.
-            self.known().outdated = None;
+            // An operator has run the upgrade.
+            self.review_state().outdated = None;
         }
-        // Who may change them does so on the primary.
+        // Only the primary reports unsafe tables, because that is where users convert them.
         if !sql.is_writable(&call).await? {
             return Ok(());
         }
-        let tables = self.without_transactions(&mut sql, &call).await?;
+        let tables = self.unsafe_tables(&mut sql, &call).await?;
         if tables.is_empty() {
             return Ok(());
         }
-        let more = if tables.len() > NAMED { " and others" } else { "" };
-        let named = tables[..tables.len().min(NAMED)].join(", ");
-        Err(call.error(Fault::CrashUnsafe, format!("after a crash, {named}{more} may differ from the replicas")))
+        let more = if tables.len() > MAX_LISTED { " and others" } else { "" };
+        let names = tables[..tables.len().min(MAX_LISTED)].join(", ");
+        Err(call.error(Fault::CrashUnsafe, format!("after a crash, {names}{more} may differ from the replicas")))
     }
 
-    async fn without_transactions(&self, sql: &mut Session, call: &Call) -> Result<Vec<String>, EngineError> {
-        let begun = Instant::now();
+    async fn unsafe_tables(&self, sql: &mut Session, call: &Call) -> Result<Vec<String>, EngineError> {
+        let started = Instant::now();
         {
-            let known = self.known();
-            if known.next.is_some_and(|next| begun < next) {
-                return Ok(known.tables.clone());
+            let state = self.review_state();
+            if state.next_scan.is_some_and(|next| started < next) {
+                return Ok(state.unsafe_tables.clone());
             }
         }
-        let rows = sql.rows(call, TABLES).await;
-        let mut known = self.known();
-        // After a failure, too: it was for want of time.
-        known.next = Some(Instant::now() + (begun.elapsed() * SHARE).max(OFTEN));
-        known.tables = rows?.iter().map(|row| row.text("name").to_owned()).collect();
-        Ok(known.tables.clone())
+        let rows = sql.rows(call, UNSAFE_TABLES).await;
+        let mut state = self.review_state();
+        // Pauses after a failure too, because the query ran out of time.
+        state.next_scan = Some(Instant::now() + (started.elapsed() * PAUSE_FACTOR).max(MIN_INTERVAL));
+        state.unsafe_tables = rows?.iter().map(|row| row.text("name").to_owned()).collect();
+        Ok(state.unsafe_tables.clone())
     }
 
-    pub(super) fn known(&self) -> MutexGuard<'_, ReviewState> {
-        self.reviewed.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn review_state(&self) -> MutexGuard<'_, ReviewState> {
+        self.review_state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,15 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Mariadb, hold, launch, write};
+use super::{Mariadb, launch, write, write_lock};
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::session::{Call, Session};
 use crate::types::{Demoted, SyncRule};
 
-/// For what comes after a promotion, off the critical path.
-const CLEAN_UP: Duration = Duration::from_secs(10);
-
-// === impl Mariadb ===
+/// For the cleanup after a promotion, off the critical path.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Mariadb {
     /// See [`crate::traits::Replication::promote`].
@@ -19,31 +17,31 @@ impl Mariadb {
         let call = Call::new("promote", deadline);
         {
             let mut sql = self.control(&call).await?;
-            self.release(&mut sql, &call, true).await?;
+            self.unlock_writes(&mut sql, &call, true).await?;
             write::promote(&mut sql, &call, rule).await?;
         }
         self.events.resume_later();
-        self.settle();
+        self.spawn_cleanup();
         Ok(())
     }
 
     /// See [`crate::traits::Replication::demote`].
     pub(super) async fn stop_writes(&self, deadline: Duration) -> Result<Demoted, EngineError> {
         let call = Call::new("demote", deadline);
-        // Refused, not late: a demotion of which nothing is known ends with a killed server.
-        let _turn = tokio::time::timeout(deadline / 2, self.logged_write.lock())
+        // Reports a refusal instead of a timeout, because a demotion with an unknown outcome gets the server killed.
+        let _guard = tokio::time::timeout(deadline / 2, self.logged_write.lock())
             .await
             .map_err(|_| call.error(Fault::Refused, "an agent write is waiting for a replica"))?;
         let mut sql = self.control(&call).await?;
         let events = launch::wants_events(&self.config);
         match write::demote(&mut sql, &call, &self.logged, events).await {
             Ok((demoted, lock)) => {
-                *self.held.lock().await = lock;
+                *self.write_lock.lock().await = lock;
                 Ok(demoted)
             }
             Err(error) => {
-                // Where writes go on, events do, too.
-                self.settle();
+                // If the server stays writable, scheduled events must resume too.
+                self.spawn_cleanup();
                 Err(error)
             }
         }
@@ -54,29 +52,29 @@ impl Mariadb {
         let call = Call::new("fence", deadline);
         let mut sql = self.control(&call).await?;
         let lock = write::soft_fence(&mut sql, &call, &self.logged, launch::wants_events(&self.config)).await?;
-        *self.held.lock().await = lock;
+        *self.write_lock.lock().await = lock;
         Ok(())
     }
 
-    /// What comes after a promotion, beside whatever else goes on.
-    fn settle(&self) {
+    /// Finishes a promotion in the background.
+    fn spawn_cleanup(&self) {
         let (control, events) = (Arc::clone(&self.control), launch::wants_events(&self.config));
         tokio::spawn(async move {
-            let call = Call::new("finish the promotion", CLEAN_UP);
-            let settled = match control.lock(&call).await {
-                Ok(mut sql) => write::settle(&mut sql, &call, events).await,
+            let call = Call::new("finish the promotion", CLEANUP_TIMEOUT);
+            let result = match control.lock(&call).await {
+                Ok(mut sql) => write::finish_promotion(&mut sql, &call, events).await,
                 Err(error) => Err(error),
             };
-            if let Err(error) = settled {
+            if let Err(error) = result {
                 tracing::warn!(%error, events, "the old replication channel may still be configured, but stopped; scheduled events may not run");
             }
         });
     }
 
-    /// Lets writes go on that a demotion or a fence holds up.
-    pub(super) async fn release(&self, sql: &mut Session, call: &Call, still_primary: bool) -> Result<(), EngineError> {
-        match self.held.lock().await.take() {
-            Some(lock) => hold::release(lock, sql, call, still_primary).await,
+    /// Releases the lock with which a demotion or a fence blocks writes.
+    pub(super) async fn unlock_writes(&self, sql: &mut Session, call: &Call, still_primary: bool) -> Result<(), EngineError> {
+        match self.write_lock.lock().await.take() {
+            Some(lock) => write_lock::release(lock, sql, call, still_primary).await,
             None => Ok(()),
         }
     }
@@ -90,9 +88,9 @@ mod tests {
     use crate::traits::*;
 
     #[tokio::test]
-    async fn a_demotion_waits_for_a_write_of_the_agents_own_and_is_refused_when_it_hangs() {
+    async fn demotion_is_refused_while_an_agent_write_hangs() {
         let server = Mariadb::new(Config { admin_port: 1, ..config(&[]) }).expect("an engine");
-        let _writes = server.logged_write.lock().await;
+        let _guard = server.logged_write.lock().await;
         let refused = server.demote(Duration::from_millis(50)).await.expect_err("a write is under way");
         assert_eq!(refused.fault, Fault::Refused, "{refused}");
     }

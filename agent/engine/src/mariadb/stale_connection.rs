@@ -11,11 +11,11 @@ use crate::mysql_family::session::{Call, SqlError, Target};
 use crate::types::Upstream;
 
 /// A failover may be waiting behind this step.
-const DEADLINE: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Failures only delay the reconnect.
 pub(super) async fn end(config: &Config, primary: &Upstream, call: &Call) {
-    if let Err(error) = kill_own_dump_threads(config, primary, &call.within(DEADLINE)).await {
+    if let Err(error) = kill_own_dump_threads(config, primary, &call.within(TIMEOUT)).await {
         tracing::info!(%error, "Could not end the previous replication connection on the primary");
     }
 }

@@ -9,21 +9,21 @@ use async_trait::async_trait;
 use regent_core::{EngineKind, Position};
 use regent_supervisor::protocol::Start;
 
-use super::relay::{self, STATEMENT};
+use super::relay::{self, SQL_TIMEOUT};
 use super::state::Snapshot;
 use super::{Mariadb, copy};
 use crate::error::EngineError;
 use crate::host::Host;
 use crate::mysql_family::session::{Call, literal};
 use crate::mysql_family::temporary;
-use crate::temporary::{Handover, Replayed, TemporaryOps};
+use crate::temporary::{Handover, ReplayProgress, TemporaryOps};
 use crate::types::Donor;
 
-/// Nobody is connected to: `-` is no host.
-const LOGS: &str = "CHANGE MASTER TO MASTER_HOST='-', MASTER_USE_GTID=no, MASTER_LOG_FILE='binlog.000001', MASTER_LOG_POS=4, \
+/// The host `-` is a placeholder. No connection is made.
+const ATTACH_RELAY_LOGS: &str = "CHANGE MASTER TO MASTER_HOST='-', MASTER_USE_GTID=no, MASTER_LOG_FILE='binlog.000001', MASTER_LOG_POS=4, \
      RELAY_LOG_FILE='relay.000001', RELAY_LOG_POS=4";
 
-const OPEN: &str = "SET GLOBAL read_only=OFF";
+const ENABLE_WRITES: &str = "SET GLOBAL read_only=OFF";
 
 #[async_trait]
 impl TemporaryOps for Mariadb {
@@ -38,52 +38,52 @@ impl TemporaryOps for Mariadb {
 
     async fn try_out(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("test the copy", deadline);
-        temporary::try_out(&mut *self.control(&call).await?, &call, OPEN).await
+        temporary::test_write(&mut *self.control(&call).await?, &call, ENABLE_WRITES).await
     }
 
     async fn prepare_streamed(&self, host: &dyn Host) -> Result<(), EngineError> {
         copy::prepare(host, &self.config, "prepare the streamed backup", &self.config.data_dir).await
     }
 
-    async fn place(&self, host: &dyn Host, only_look: bool) -> Result<(), EngineError> {
-        temporary::place(host, &self.config, only_look).await
+    async fn place(&self, host: &dyn Host, check_only: bool) -> Result<(), EngineError> {
+        temporary::relocate(host, &self.config, check_only).await
     }
 
-    fn replay(&self, start: Start, _all: &Position) -> Start {
-        temporary::replay(start)
+    fn replay(&self, start: Start, _target: &Position) -> Start {
+        temporary::replay_start(start)
     }
 
-    /// Returns when all is applied.
+    /// Returns once the whole binlog is applied.
     async fn begin(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("apply the binlog", deadline);
         let mut sql = self.control(&call).await?;
-        let now = Snapshot::read(&mut sql, &call.within(STATEMENT)).await?;
-        if now.is_fresh_copy() {
-            // What the base holds is in no binary log of its own.
-            let state = format!("SET GLOBAL gtid_binlog_state={}", literal(&now.slave_pos));
-            sql.run(&call.within(STATEMENT), &state).await?;
+        let snapshot = Snapshot::read(&mut sql, &call.within(SQL_TIMEOUT)).await?;
+        if snapshot.is_fresh_clone() {
+            // The base backup's transactions are in no local binlog.
+            let set_gtids = format!("SET GLOBAL gtid_binlog_state={}", literal(&snapshot.slave_pos));
+            sql.run(&call.within(SQL_TIMEOUT), &set_gtids).await?;
         }
         if !temporary::memory_tables(&mut sql, &call).await?.is_empty() {
-            // The binlog changes rows of theirs that no base backup has. A table filter would skip their DDL too.
-            sql.run(&call.within(STATEMENT), "SET GLOBAL slave_exec_mode = IDEMPOTENT").await?;
+            // The binlog changes MEMORY rows that no base backup has. A table filter would skip those tables' DDL too.
+            sql.run(&call.within(SQL_TIMEOUT), "SET GLOBAL slave_exec_mode = IDEMPOTENT").await?;
         }
-        sql.run(&call.within(STATEMENT), LOGS).await?;
+        sql.run(&call.within(SQL_TIMEOUT), ATTACH_RELAY_LOGS).await?;
         relay::replay(&mut sql, &call).await
     }
 
-    async fn replayed(&self, _host: &dyn Host, deadline: Duration) -> Result<Replayed, EngineError> {
+    async fn replayed(&self, _host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError> {
         let call = Call::new("read the position", deadline);
-        let mut sql = self.watch.lock(&call).await?;
+        let mut sql = self.monitor.lock(&call).await?;
         let position = Position::Mariadb(Snapshot::read(&mut sql, &call).await?.executed()?);
-        Ok(Replayed { position, is_over: true, work: temporary::work(&mut sql, &call).await? })
+        Ok(ReplayProgress { position, is_over: true, work: temporary::io_activity(&mut sql, &call).await? })
     }
 
     async fn hand_over(&self, handover: &Handover, deadline: Duration) -> Result<Vec<String>, EngineError> {
         let call = Call::new("examine the restored data", deadline);
-        temporary::hand_over(&mut *self.control(&call).await?, &call, handover, EngineKind::Mariadb).await
+        temporary::review_restored(&mut *self.control(&call).await?, &call, handover, EngineKind::Mariadb).await
     }
 
-    async fn finish(&self, _host: &dyn Host, _all: &Position, deadline: Duration) -> Result<(), EngineError> {
+    async fn finish(&self, _host: &dyn Host, _target: &Position, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("end the previous data incarnation", deadline);
         Ok(self.control(&call).await?.run(&call, "STOP SLAVE; RESET SLAVE ALL").await?)
     }

@@ -1,16 +1,16 @@
-//! Accounts and Regent's own tables: made without a trace in the GTID history.
+//! Accounts and Regent's own tables. Creating them generates no GTID.
 //!
 //! * `regent`: the agent's own, from 127.0.0.1 and the socket only;
-//! * `regent_m<ID>`: one a member, so that the primary can lock one member out;
-//! * `root`: the user's, where a password is given; cannot pass the fences;
+//! * `regent_m<ID>`: one per member, so that the primary can lock a single member out;
+//! * `root`: for users, if a password is configured; cannot bypass fencing;
 //! * `regent_check`: reads rows for consistency checks; an older cluster gets it through the binlog;
-//! * `regent_clone`: takes copies, also for a member that is locked out.
+//! * `regent_clone`: runs clones, even for a member that is locked out.
 //!
 //! Regent's accounts are created from password hashes and never expire, so no password policy, present or future, can reject
 //! them.
 //!
-//! The replication accounts lack `CONNECTION_ADMIN` on purpose: `offline_mode` ends their streams, so that a fenced
-//! primary cannot be acknowledged any more, and a leaked password of theirs kills nothing.
+//! The replication accounts deliberately lack `CONNECTION_ADMIN`. `offline_mode` therefore ends their streams, so a fenced
+//! primary gets no more acknowledgements, and a leaked password cannot be used to kill sessions.
 
 use regent_core::{MemberId, server_settings};
 
@@ -20,51 +20,50 @@ use crate::mysql_family::session::{identifier, literal};
 use crate::password_recovery::Dialect;
 use crate::{user_accounts, verify};
 
-/// The account that copies are taken by.
 pub(super) const CLONE_ACCOUNT: &str = "regent_clone";
 
-/// Whoever still knows the old password of a person's account gets in, too.
+/// The SQL that resets lost passwords. A user account also keeps its old password.
 pub(super) const DIALECT: Dialect = Dialect {
-    login: own_login,
-    login_of_people: |password| format!("IDENTIFIED BY {} RETAIN CURRENT PASSWORD", literal(password.reveal())),
+    auth: auth_clause,
+    user_auth: |password| format!("IDENTIFIED BY {} RETAIN CURRENT PASSWORD", literal(password.reveal())),
     read_only: "super_read_only",
-    // None looks into a hash.
+    // No password policy can inspect a hash.
     policies: ["DO 0"; 2],
 };
 
 /// What `probe_write` writes.
 pub(super) const PROBE: &str = "INSERT INTO regent.probe (id, at) VALUES (1, NOW(6)) ON DUPLICATE KEY UPDATE at = NOW(6)";
 
-/// The binlogged marker: acknowledged like any commit of a client's.
+/// The binlogged marker, which replicas acknowledge like any client commit.
 pub(super) const MARKER: &str = "INSERT INTO regent.marker (id, at) VALUES (1, NOW(6)) ON DUPLICATE KEY UPDATE at = NOW(6)";
 
-/// Statements for the very first start, one a line (the form that `--init-file` wants).
-/// `owner`: the password with which the scripts of that start log in.
-pub(super) fn first_start(config: &Config, members: &[MemberId], owner: &Secret) -> String {
-    let mut lines = agent(config);
-    lines.extend(config.root_password.iter().flat_map(|password| root(password, &config.root_host)));
-    lines.extend(own(config, members));
-    lines.extend(check_account(&config.admin_password));
+/// The `--init-file` for a new data directory. `owner` is the password with which the bootstrap scripts log in.
+pub(super) fn bootstrap_sql(config: &Config, members: &[MemberId], owner: &Secret) -> String {
+    let mut lines = agent_only_sql(config);
+    lines.extend(config.root_password.iter().flat_map(|password| root_sql(password, &config.root_host)));
+    lines.extend(cluster_sql(config, members));
+    lines.extend(check_account_sql(&config.admin_password));
     if let Some(database) = config.first_database() {
-        lines.push(format!("CREATE DATABASE IF NOT EXISTS {}{}", identifier(database), text_settings(config)));
+        lines.push(format!("CREATE DATABASE IF NOT EXISTS {}{}", identifier(database), charset_clause(config)));
     }
     if let Some(application) = &config.application {
-        lines.push(create(&application.user, "%", &application.password));
+        lines.push(create_user(&application.user, "%", &application.password));
         // In a grant an underscore in a database's name is a wildcard.
         let database = application.database.replace('\\', "\\\\").replace('_', "\\_").replace('%', "\\%");
-        let grant = |rights: &str, user: &str| format!("GRANT {rights} ON {}.* TO {}@'%'", identifier(&database), literal(user));
-        lines.push(grant(application.owner.as_ref().map_or("ALL", |_| user_accounts::WRITES), &application.user));
-        for (user, password, rights) in user_accounts::beside(application, owner) {
-            lines.extend([create(user, "%", &password), grant(rights, user)]);
+        let grant =
+            |privileges: &str, user: &str| format!("GRANT {privileges} ON {}.* TO {}@'%'", identifier(&database), literal(user));
+        lines.push(grant(application.owner.as_ref().map_or("ALL", |_| user_accounts::WRITE_PRIVILEGES), &application.user));
+        for (user, password, privileges) in user_accounts::extra_accounts(application, owner) {
+            lines.extend([create_user(user, "%", &password), grant(privileges, user)]);
         }
     }
-    file(&lines)
+    init_file(&lines)
 }
 
 /// Members' accounts and Regent's tables; safe to repeat.
-pub(super) fn own(config: &Config, members: &[MemberId]) -> Vec<String> {
-    let mut lines: Vec<String> = members.iter().flat_map(|member| replication(*member, &config.replication_password)).collect();
-    lines.push(create_own(CLONE_ACCOUNT, "%", &config.replication_password));
+pub(super) fn cluster_sql(config: &Config, members: &[MemberId]) -> Vec<String> {
+    let mut lines: Vec<String> = members.iter().flat_map(|member| member_sql(*member, &config.replication_password)).collect();
+    lines.push(create_internal(CLONE_ACCOUNT, "%", &config.replication_password));
     lines.push(format!("GRANT BACKUP_ADMIN ON *.* TO '{CLONE_ACCOUNT}'@'%'"));
     lines.push("CREATE DATABASE IF NOT EXISTS regent".to_owned());
     lines.extend(["probe", "marker"].map(|table| {
@@ -74,40 +73,41 @@ pub(super) fn own(config: &Config, members: &[MemberId]) -> Vec<String> {
 }
 
 /// The read-only account, with the agent's password. It uses the admin port, so it takes no connection from clients.
-pub(crate) fn check_account(password: &Secret) -> [String; 3] {
+pub(crate) fn check_account_sql(password: &Secret) -> [String; 3] {
     let name = format!("'{}'@'127.0.0.1'", verify::ACCOUNT);
     [
         format!("DROP USER IF EXISTS {name}"),
-        create_own(verify::ACCOUNT, "127.0.0.1", password),
+        create_internal(verify::ACCOUNT, "127.0.0.1", password),
         format!("GRANT SELECT, SERVICE_CONNECTION_ADMIN ON *.* TO {name}"),
     ]
 }
 
 /// Statements for a scratch server that only the agent talks to.
-pub(super) fn scratch(config: &Config) -> String {
-    file(&agent(config))
+pub(super) fn scratch_sql(config: &Config) -> String {
+    init_file(&agent_only_sql(config))
 }
 
 /// A member's replication account, unlocked, with this password; safe to repeat.
-pub(super) fn replication(member: MemberId, password: &Secret) -> Vec<String> {
+pub(super) fn member_sql(member: MemberId, password: &Secret) -> Vec<String> {
     let name = replication_account(member);
-    vec![create_own(&name, "%", password), format!("GRANT REPLICATION SLAVE ON *.* TO '{name}'@'%'")]
+    vec![create_internal(&name, "%", password), format!("GRANT REPLICATION SLAVE ON *.* TO '{name}'@'%'")]
 }
 
-/// The same where the login may grant little more, with a `remark` by which the account is known again.
-pub(super) fn remarked(member: MemberId, password: &Secret, remark: &str) -> Vec<String> {
-    let mut lines = replication(member, password);
-    lines[0] += &format!(" COMMENT {}", literal(remark));
+/// The variant for a login with limited privileges. `comment` identifies the account later.
+pub(super) fn tagged_member_sql(member: MemberId, password: &Secret, comment: &str) -> Vec<String> {
+    let mut lines = member_sql(member, password);
+    lines[0] += &format!(" COMMENT {}", literal(comment));
     lines
 }
 
-/// What would pass our fences: `read_only`, `offline_mode`, the binlog, the receiver.
-const BEYOND_FENCES: &str = "CONNECTION_ADMIN, SYSTEM_VARIABLES_ADMIN, SESSION_VARIABLES_ADMIN, REPLICATION_SLAVE_ADMIN, SUPER";
+/// These would bypass fencing: `read_only`, `offline_mode`, or the control of the binlog and the receiver.
+const BYPASS_PRIVILEGES: &str =
+    "CONNECTION_ADMIN, SYSTEM_VARIABLES_ADMIN, SESSION_VARIABLES_ADMIN, REPLICATION_SLAVE_ADMIN, SUPER";
 
-/// The superuser of the image's users: everything but what would pass the fences.
-fn root(password: &Secret, host: &str) -> Vec<String> {
+/// Creates `root` for users of the image, with all privileges except those that bypass fencing.
+fn root_sql(password: &Secret, host: &str) -> Vec<String> {
     let login = format!("IDENTIFIED WITH caching_sha2_password BY {}", literal(password.reveal()));
-    let revoke = |name: &str| format!("REVOKE {BEYOND_FENCES} ON *.* FROM {name}");
+    let revoke = |name: &str| format!("REVOKE {BYPASS_PRIVILEGES} ON *.* FROM {name}");
     let (local, remote) = ("'root'@'localhost'", format!("'root'@{}", literal(host)));
     let mut lines = vec![format!("ALTER USER {local} {login} ACCOUNT UNLOCK"), revoke(local)];
     if remote != local {
@@ -118,64 +118,64 @@ fn root(password: &Secret, host: &str) -> Vec<String> {
     lines
 }
 
-/// For the server outside: the agent's account too, for it comes to the members with the data. People's stay as they are.
-pub(super) fn brought(config: &Config, members: &[MemberId]) -> Vec<String> {
-    agents(config).into_iter().chain(own(config, members)).collect()
+/// For a source server. Includes the agent's account, because members get it with the data. User accounts are unchanged.
+pub(super) fn source_sql(config: &Config, members: &[MemberId]) -> Vec<String> {
+    agent_sql(config).into_iter().chain(cluster_sql(config, members)).collect()
 }
 
-fn agents(config: &Config) -> Vec<String> {
+fn agent_sql(config: &Config) -> Vec<String> {
     let mut lines = Vec::new();
     for host in ["127.0.0.1", "localhost"] {
-        lines.push(create_own("regent", host, &config.admin_password));
+        lines.push(create_internal("regent", host, &config.admin_password));
         lines.push(format!("GRANT ALL ON *.* TO 'regent'@'{host}' WITH GRANT OPTION"));
     }
     lines
 }
 
-fn agent(config: &Config) -> Vec<String> {
-    let mut lines = agents(config);
-    // `--initialize-insecure` made it without a password.
+fn agent_only_sql(config: &Config) -> Vec<String> {
+    let mut lines = agent_sql(config);
+    // `--initialize-insecure` creates root without a password.
     lines.push("ALTER USER 'root'@'localhost' ACCOUNT LOCK".to_owned());
     lines
 }
 
-/// An account of Regent's own. With `default_password_lifetime` all agents would be shut out on one day.
-fn create_own(user: &str, host: &str, password: &Secret) -> String {
-    format!("CREATE USER IF NOT EXISTS '{user}'@'{host}' {} PASSWORD EXPIRE NEVER", own_login(password))
+/// Creates one of Regent's accounts. It never expires, or `default_password_lifetime` would lock out all agents on the same day.
+fn create_internal(user: &str, host: &str, password: &Secret) -> String {
+    format!("CREATE USER IF NOT EXISTS '{user}'@'{host}' {} PASSWORD EXPIRE NEVER", auth_clause(password))
 }
 
-/// By its hash, which no policy can look into.
-pub(super) fn own_login(password: &Secret) -> String {
-    format!("IDENTIFIED WITH caching_sha2_password AS '{}'", hash::stored(password.reveal()))
+/// Sets the password by its hash, which no policy can inspect.
+pub(super) fn auth_clause(password: &Secret) -> String {
+    format!("IDENTIFIED WITH caching_sha2_password AS '{}'", hash::generate(password.reveal()))
 }
 
-/// An account of people's: its password meets their policies.
-fn create(user: &str, host: &str, password: &Secret) -> String {
+/// Creates a user account, whose password must meet the user's policies.
+fn create_user(user: &str, host: &str, password: &Secret) -> String {
     let password = literal(password.reveal());
     format!("CREATE USER {}@'{host}' IDENTIFIED WITH caching_sha2_password BY {password}", literal(user))
 }
 
-/// The user's `sql_mode` is the server's here, too: with `NO_BACKSLASH_ESCAPES` a password would be stored with a backslash more.
-const FIRST: &str = "SET SESSION sql_mode = '';\n";
+/// The user's `sql_mode` also applies to the init file. With `NO_BACKSLASH_ESCAPES`, a password would gain an extra backslash.
+const PREAMBLE: &str = "SET SESSION sql_mode = '';\n";
 
-/// The form that `--init-file` wants.
-pub(super) fn file(lines: &[String]) -> String {
+/// Formats statements for `--init-file`, one per line.
+pub(super) fn init_file(lines: &[String]) -> String {
     // A line feed in a password would end the statement.
     let line = |line: &String| line.replace('\n', "\\n").replace('\r', "\\r") + ";\n";
-    std::iter::once(FIRST.to_owned()).chain(lines.iter().map(line)).collect()
+    std::iter::once(PREAMBLE.to_owned()).chain(lines.iter().map(line)).collect()
 }
 
-/// Character set and collation by the user's settings: a server that initialises itself does not go by them.
-fn text_settings(config: &Config) -> String {
-    let set = |(name, value): &(String, String)| {
-        let plain = value.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-        match server_settings::plain_name(name).as_str() {
-            "character_set_server" if plain => Some(format!(" CHARACTER SET {value}")),
-            "collation_server" if plain => Some(format!(" COLLATE {value}")),
+/// The user's character set and collation, which the server ignores during initialization.
+fn charset_clause(config: &Config) -> String {
+    let clause = |(name, value): &(String, String)| {
+        let is_safe = value.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        match server_settings::canonical_name(name).as_str() {
+            "character_set_server" if is_safe => Some(format!(" CHARACTER SET {value}")),
+            "collation_server" if is_safe => Some(format!(" COLLATE {value}")),
             _ => None,
         }
     };
-    config.server_settings.iter().filter_map(set).collect()
+    config.server_settings.iter().filter_map(clause).collect()
 }
 
 #[cfg(test)]
@@ -184,9 +184,9 @@ mod tests {
     use crate::config::tests::config;
 
     #[test]
-    fn root_comes_from_the_socket_and_from_one_more_place() {
+    fn root_can_log_in_from_localhost_and_the_configured_host() {
         let hosts = |host: &str| {
-            let lines = root(&Secret::new("x"), host);
+            let lines = root_sql(&Secret::new("x"), host);
             ["'%'", "'10.%'", "'localhost'"].map(|from| lines.iter().any(|line| line.contains(&format!("'root'@{from}"))))
         };
         assert_eq!(hosts("%"), [true, false, true]);
@@ -195,14 +195,14 @@ mod tests {
     }
 
     #[test]
-    fn a_database_is_made_without_an_account_for_it() {
+    fn database_is_created_without_an_application_account() {
         let config = Config { database: Some("shop".to_owned()), ..config(&[]) };
-        assert!(first_start(&config, &[], &Secret::new("")).contains("CREATE DATABASE IF NOT EXISTS `shop`;"));
+        assert!(bootstrap_sql(&config, &[], &Secret::new("")).contains("CREATE DATABASE IF NOT EXISTS `shop`;"));
     }
 
     #[test]
     fn a_line_feed_in_a_password_does_not_end_the_statement() {
-        let line = create("app", "localhost", &Secret::new("a\nb'c"));
-        assert_eq!(file(&[line]).lines().count(), 2, "what comes first, and the statement");
+        let line = create_user("app", "localhost", &Secret::new("a\nb'c"));
+        assert_eq!(init_file(&[line]).lines().count(), 2, "what comes first, and the statement");
     }
 }

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! A member's applier numbers its commits 1, 2, 3 … under the same UUID. A transaction is longer than one byte, so these GTIDs
-//! are always a subset of the encoded position, and members need not have counted alike.
+//! are always a subset of the encoded position, even if members have numbered them differently.
 
 use regent_core::EngineKind;
 use regent_core::position::GtidSet;
@@ -14,79 +14,77 @@ use crate::error::{EngineError, Fault};
 use crate::mysql_family::dump::log_status;
 use crate::mysql_family::session::{Call, Session, literal};
 
-/// Of the offset: 64 GiB a file.
+/// Allows 64 GiB per binlog file.
 const OFFSET_BITS: u32 = 36;
-/// In place of a UUID's version, which no server has.
+/// Replaces the UUID's version group. No real server UUID has this value.
 const NO_VERSION: &str = "0000";
 
-/// The end of a transaction, or of a file's head.
+/// The end of a transaction, or of a file's header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct BinlogPosition {
-    /// Under which it is counted: see [`counted_as`].
-    pub(super) name: String,
+    /// The UUID of its GTID encoding: see [`pseudo_uuid`].
+    pub(super) uuid: String,
     file: String,
     offset: u64,
-    /// From 1 on; grows along the log.
+    /// The encoded file and offset. It is at least 1, and increases along the binlog.
     number: u64,
 }
 
-/// The name for the log of the server `uuid`: another than its own, and than that of any other server's log.
-fn counted_as(uuid: &str) -> String {
-    let group = |(place, group)| if place == 2 { NO_VERSION } else { group };
+/// The UUID that stands for the binlog of server `uuid`. It differs from the server's own, and is unique to that server.
+fn pseudo_uuid(uuid: &str) -> String {
+    let group = |(index, group)| if index == 2 { NO_VERSION } else { group };
     uuid.split('-').enumerate().map(group).collect::<Vec<_>>().join("-")
 }
 
-/// Whether `text`, a name or a set, may have one of these names in it.
-pub(super) fn is_mentioned(text: &str) -> bool {
+/// Whether `text`, a UUID or a GTID set, contains such a UUID.
+pub(super) fn has_pseudo_uuid(text: &str) -> bool {
     text.split(',').any(|source| source.split('-').nth(2) == Some(NO_VERSION))
 }
 
-// === impl BinlogPosition ===
-
 impl BinlogPosition {
-    /// `None`: that is no place.
-    pub(super) fn new(name: &str, file: &str, offset: u64) -> Option<Self> {
-        let count: u64 = file.rsplit_once('.')?.1.parse().ok()?;
-        let fits = (1..1 << (63 - OFFSET_BITS)).contains(&count) && offset < 1 << OFFSET_BITS;
-        fits.then(|| Self { name: name.to_owned(), file: file.to_owned(), offset, number: (count << OFFSET_BITS) + offset })
+    /// `None` if the file name or the offset is invalid.
+    pub(super) fn new(uuid: &str, file: &str, offset: u64) -> Option<Self> {
+        let index: u64 = file.rsplit_once('.')?.1.parse().ok()?;
+        let fits = (1..1 << (63 - OFFSET_BITS)).contains(&index) && offset < 1 << OFFSET_BITS;
+        fits.then(|| Self { uuid: uuid.to_owned(), file: file.to_owned(), offset, number: (index << OFFSET_BITS) + offset })
     }
 
-    /// How far the server of this session has written.
+    /// The current binlog position of this session's server.
     pub(super) async fn end_of_log(session: &mut Session, call: &Call) -> Result<Self, EngineError> {
         let server = session.row(call, "SELECT @@server_uuid AS uuid, @@version AS version").await?.unwrap_or_default();
         let log = session.row(call, log_status(EngineKind::Mysql, server.text("version"))).await?;
-        let place = log.and_then(|log| Self::new(&counted_as(server.text("uuid")), log.text("File"), log.number("Position")?));
-        place.ok_or_else(|| {
+        let position =
+            log.and_then(|log| Self::new(&pseudo_uuid(server.text("uuid")), log.text("File"), log.number("Position")?));
+        position.ok_or_else(|| {
             call.error(Fault::Refused, "binary logging is disabled: add log_bin to its configuration, and restart it")
         })
     }
 
-    /// The later of the two.
-    pub(super) fn or_later(self, other: Self) -> Self {
+    pub(super) fn latest(self, other: Self) -> Self {
         if other.number > self.number { other } else { self }
     }
 
-    /// All of the log up to here.
+    /// The GTID set that stands for the binlog up to this position.
     pub(super) fn gtids(&self) -> GtidSet {
-        let mut all = GtidSet::default();
-        all.insert(&self.name, 1, self.number);
-        all
+        let mut gtids = GtidSet::default();
+        gtids.insert(&self.uuid, 1, self.number);
+        gtids
     }
 
-    /// Whether `position` has more of this log.
-    pub(super) fn is_short_of(&self, position: &GtidSet) -> bool {
+    /// Whether `position` extends further into this binlog.
+    pub(super) fn is_behind(&self, position: &GtidSet) -> bool {
         let mut next = GtidSet::default();
-        next.insert(&self.name, self.number + 1, self.number + 1);
+        next.insert(&self.uuid, self.number + 1, self.number + 1);
         position.contains(&next)
     }
 
-    /// For `CHANGE REPLICATION SOURCE`: a receiver goes on from here.
+    /// The `CHANGE REPLICATION SOURCE` options that resume replication from this position.
     pub(super) fn options(&self) -> String {
         format!(
             "SOURCE_LOG_FILE = {}, SOURCE_LOG_POS = {}, SOURCE_AUTO_POSITION = 0, ASSIGN_GTIDS_TO_ANONYMOUS_TRANSACTIONS = {}",
             literal(&self.file),
             self.offset,
-            literal(&self.name)
+            literal(&self.uuid)
         )
     }
 }
@@ -97,29 +95,34 @@ mod tests {
 
     const SERVER: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
 
-    fn place(file: &str, offset: u64) -> BinlogPosition {
-        BinlogPosition::new(&counted_as(SERVER), file, offset).expect("a place")
+    fn position(file: &str, offset: u64) -> BinlogPosition {
+        BinlogPosition::new(&pseudo_uuid(SERVER), file, offset).expect("a place")
     }
 
     #[test]
-    fn a_later_place_contains_an_earlier_one_across_files() {
-        let all = [place("db.1.000009", 4), place("db.1.000009", 5 << 32), place("db.1.000010", 4), place("db.1.1000000", 4)];
+    fn later_position_contains_earlier_one_across_files() {
+        let all = [
+            position("db.1.000009", 4),
+            position("db.1.000009", 5 << 32),
+            position("db.1.000010", 4),
+            position("db.1.1000000", 4),
+        ];
         for pair in all.windows(2) {
-            assert!(pair[1].gtids().contains(&pair[0].gtids()) && pair[0].is_short_of(&pair[1].gtids()), "{pair:?}");
-            assert!(!pair[1].is_short_of(&pair[0].gtids()) && !pair[1].is_short_of(&pair[1].gtids()), "{pair:?}");
-            assert_eq!(pair[1].clone().or_later(pair[0].clone()), pair[1]);
+            assert!(pair[1].gtids().contains(&pair[0].gtids()) && pair[0].is_behind(&pair[1].gtids()), "{pair:?}");
+            assert!(!pair[1].is_behind(&pair[0].gtids()) && !pair[1].is_behind(&pair[1].gtids()), "{pair:?}");
+            assert_eq!(pair[1].clone().latest(pair[0].clone()), pair[1]);
         }
     }
 
     #[test]
-    fn the_same_place_in_the_log_of_another_server_is_another_position() {
-        let other = BinlogPosition::new(&counted_as(&SERVER.replace("3e11", "4e11")), "binlog.000001", 4).expect("a place");
-        assert!(!place("binlog.000002", 4).gtids().contains(&other.gtids()));
-        assert!(is_mentioned(&format!("{SERVER}:1-5,{}", other.gtids())) && !is_mentioned(&format!("{SERVER}:1-5:7-9")));
+    fn positions_of_different_servers_are_unrelated() {
+        let other = BinlogPosition::new(&pseudo_uuid(&SERVER.replace("3e11", "4e11")), "binlog.000001", 4).expect("a place");
+        assert!(!position("binlog.000002", 4).gtids().contains(&other.gtids()));
+        assert!(has_pseudo_uuid(&format!("{SERVER}:1-5,{}", other.gtids())) && !has_pseudo_uuid(&format!("{SERVER}:1-5:7-9")));
     }
 
     #[test]
-    fn a_channel_that_was_reset_has_no_place() {
+    fn reset_channel_has_no_position() {
         assert_eq!(BinlogPosition::new(SERVER, "", 4), None);
         assert_eq!(BinlogPosition::new(SERVER, "binlog.000000", 4), None);
     }

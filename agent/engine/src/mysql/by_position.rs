@@ -1,7 +1,7 @@
 //! Replication by file and position from a source server without GTIDs ([`super::binlog_position`]).
 //!
 //! ```text
-//!   the dump's position ─► receive from there ─► … ─► a cutover ─► the position becomes a part of its GTIDs, for good ─► as any member
+//!   the dump's position ─► replicate from it ─► cutover ─► the position is added to gtid_purged ─► replicate by GTID
 //! ```
 //!
 //! The member's position counts only applied transactions, because relay logs are discarded whenever the applier has stopped. No
@@ -14,132 +14,134 @@ use regent_core::position::GtidSet;
 
 use super::Mysql;
 use super::binlog_position::{self, BinlogPosition};
-use super::primary::end_torn_group;
-use super::replica::{ATTACH, RESERVE, replica_flag, see_attached};
+use super::primary::abort_partial_trx;
+use super::replica::{ATTACH_TIMEOUT, TIME_RESERVE, await_receiver, semi_sync_sql};
 use super::state::State;
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::session::{Call, Session, literal};
 use crate::types::Upstream;
 
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
-/// The old server after a take-over, if it is still there. The rest of the call is for what follows if not.
-const ANSWERS: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long to wait for the source after a cutover. If it is gone, the next steps need the rest of the deadline.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) const NO_PLACE: &str = "its position in the source server's binlog is unknown";
+pub(super) const NO_POSITION: &str = "its position in the source server's binlog is unknown";
 
-/// Whether the last transaction that came whole is still to be applied. They commit in their order.
-const BEHIND: &str = "SELECT s.LAST_QUEUED_TRANSACTION <> '' AND NOT EXISTS (SELECT 1 \
+/// Whether the last completely received transaction is unapplied. Transactions commit in order.
+const BACKLOG_SQL: &str = "SELECT s.LAST_QUEUED_TRANSACTION <> '' AND NOT EXISTS (SELECT 1 \
     FROM performance_schema.replication_applier_status_by_worker w WHERE w.CHANNEL_NAME = '' \
     AND w.LAST_APPLIED_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP = s.LAST_QUEUED_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP) AS behind \
     FROM performance_schema.replication_connection_status s WHERE s.CHANNEL_NAME = ''";
 
-/// Each worker notes a transaction's end in that transaction, so the latest of all is true after a crash and in a clone, too. The
-/// server's own status tells the last checkpoint only. Of XA transactions it is noted just after the commit: one may come again.
-const PLACES: &str = "SELECT Master_log_name AS file, Master_log_pos AS offset FROM mysql.slave_relay_log_info WHERE Channel_name = '' \
+/// Each worker records a transaction's end position within that transaction, so the maximum is correct after a crash and in a
+/// clone. The server's status shows only the last checkpoint. An XA transaction is recorded just after its commit, so it may be
+/// repeated.
+const POSITIONS_SQL: &str = "SELECT Master_log_name AS file, Master_log_pos AS offset FROM mysql.slave_relay_log_info WHERE Channel_name = '' \
     UNION ALL SELECT Master_log_name, Master_log_pos FROM mysql.slave_worker_info WHERE Channel_name = ''";
 
-/// How far a channel that counts as `name` has applied, and whether more waits.
+/// The applied position of the channel with the pseudo UUID `uuid`, and whether it has a backlog.
 pub(super) async fn applied(
-    name: &str,
+    uuid: &str,
     session: &mut Session,
     call: &Call,
 ) -> Result<(Option<BinlogPosition>, bool), EngineError> {
-    // In this order: where nothing waits, the place is the last one.
-    let rows = session.rows(call, &format!("{BEHIND}; {PLACES}")).await?;
-    let places = rows.iter().filter_map(|row| BinlogPosition::new(name, row.text("file"), row.number("offset")?));
-    Ok((places.reduce(BinlogPosition::or_later), rows.iter().any(|row| row.flag("behind"))))
+    // The backlog is read first, so that the position is final if there is none.
+    let rows = session.rows(call, &format!("{BACKLOG_SQL}; {POSITIONS_SQL}")).await?;
+    let positions = rows.iter().filter_map(|row| BinlogPosition::new(uuid, row.text("file"), row.number("offset")?));
+    Ok((positions.reduce(BinlogPosition::latest), rows.iter().any(|row| row.flag("behind"))))
 }
 
-/// Waits for `reach` as long as there is time, and says so; `false` at once where this server has no such channel.
+/// Waits for `reach` or the deadline, and returns `true`. Returns `false` at once if the server does not replicate by position.
 pub(super) async fn wait_for(reach: &GtidSet, session: &mut Session, call: &Call) -> Result<bool, EngineError> {
     loop {
         let state = State::read(session, call).await?;
-        if state.place().is_none() {
+        if state.file_pos().is_none() {
             return Ok(false);
         }
-        if state.held().contains(reach) || call.left() <= RESERVE {
+        if state.all_gtids().contains(reach) || call.remaining() <= TIME_RESERVE {
             return Ok(true);
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Why a member that is beyond the last write is no heir: a log that was reset has begun with lower places.
-pub(super) fn overshoots(state: &State, reach: &Position) -> Option<String> {
-    let (place, Position::Mysql(reach)) = (state.place()?, reach) else { return None };
-    let why = "it is beyond the end of the source server's binlog: repeat the cutover; if that binlog was reset, run `regentctl \
+/// Why a member that is ahead of the source's last write cannot be promoted: a binlog restarts at lower positions after a reset.
+pub(super) fn ahead_of_source(state: &State, reach: &Position) -> Option<String> {
+    let (applied, Position::Mysql(reach)) = (state.file_pos()?, reach) else { return None };
+    let reason = "it is beyond the end of the source server's binlog: repeat the cutover; if that binlog was reset, run `regentctl \
          reinit --force` for each member";
-    (!reach.contains(&place.gtids())).then(|| why.to_owned())
+    (!reach.contains(&applied.gtids())).then(|| reason.to_owned())
 }
 
-/// Whether a server without such a channel lacks what only a place could ask for. By GTIDs it would be passed over.
-pub(super) fn has_lost_its_place(state: &State, outside: &Upstream) -> bool {
-    let Some(Position::Mysql(position)) = &outside.primary_position else { return false };
-    binlog_position::is_mentioned(&position.minus(&state.held()).to_string())
+/// Whether a server without a by-position channel lacks transactions that have no GTID. Replication by GTID would skip them.
+pub(super) fn is_position_lost(state: &State, source: &Upstream) -> bool {
+    let Some(Position::Mysql(position)) = &source.primary_position else { return false };
+    binlog_position::has_pseudo_uuid(&position.minus(&state.all_gtids()).to_string())
 }
 
-/// Ends the channel: its place counts as executed from here on. Safe to repeat. A member that stopped earlier lacks what no log has,
-/// and is copied anew.
-pub(super) async fn settle(session: &mut Session, call: &Call) -> Result<(), EngineError> {
-    let state = stand_still(session, call).await?;
-    let skipped = state.held().minus(&state.executed);
+/// Removes the channel, and records its position as executed GTIDs. Safe to repeat. A member that stopped at an earlier position
+/// lacks transactions that no binlog has, and is recloned.
+pub(super) async fn convert_to_gtids(session: &mut Session, call: &Call) -> Result<(), EngineError> {
+    let state = stop_channel(session, call).await?;
+    let skipped = state.all_gtids().minus(&state.executed);
     if skipped.count() > 0 {
         session.run(call, &format!("SET GLOBAL gtid_purged = {}", literal(&format!("+{skipped}")))).await?;
     }
     Ok(session.run(call, "RESET REPLICA ALL").await?)
 }
 
-async fn stand_still(session: &mut Session, call: &Call) -> Result<State, EngineError> {
+async fn stop_channel(session: &mut Session, call: &Call) -> Result<State, EngineError> {
     session.run(call, "STOP REPLICA IO_THREAD").await?;
-    end_torn_group(session, call).await?;
+    abort_partial_trx(session, call).await?;
     State::read_after("STOP REPLICA", session, call).await
 }
 
 impl Mysql {
-    /// See [`crate::traits::Replication::follow`], of the server outside; `near` is the way there.
-    pub(super) async fn go_on_by_position(
+    /// [`crate::traits::Replication::follow`] for the source server. `endpoint` has the address that the receiver connects to.
+    pub(super) async fn resume_by_position(
         &self,
         state: &State,
-        near: &Upstream,
+        endpoint: &Upstream,
         session: &mut Session,
         call: &Call,
     ) -> Result<(), EngineError> {
-        let flag = replica_flag(near);
-        match state.channel.as_ref().filter(|channel| channel.applier_on && self.points_at(channel, near)) {
+        let flag = semi_sync_sql(endpoint);
+        match state.channel.as_ref().filter(|channel| channel.applier_on && self.points_at(channel, endpoint)) {
             Some(channel) if channel.receiver == "ON" => return Ok(()),
             Some(_) => session.run(call, &format!("STOP REPLICA IO_THREAD; {flag}; START REPLICA IO_THREAD")).await?,
             None => {
-                // Any server's log has such a place; only a position tells that it is the same server.
-                if near.primary_position.is_none() {
+                // A file and offset can exist in any server's binlog. Only a reported position shows that this is the same server.
+                if endpoint.primary_position.is_none() {
                     return Err(call.error(Fault::Refused, "the Raft leader has not reported the source server's position yet"));
                 }
-                let state = stand_still(session, call).await?;
-                let lost = || call.error(Fault::Diverged, NO_PLACE);
-                let (options, place) = (self.receiver_options(near), state.place().ok_or_else(lost)?.options());
-                let sql = format!("RESET REPLICA ALL; {flag}; CHANGE REPLICATION SOURCE TO {options}, {place}; START REPLICA");
+                let state = stop_channel(session, call).await?;
+                let lost = || call.error(Fault::Diverged, NO_POSITION);
+                let (options, applied) = (self.receiver_options(endpoint), state.file_pos().ok_or_else(lost)?.options());
+                let sql = format!("RESET REPLICA ALL; {flag}; CHANGE REPLICATION SOURCE TO {options}, {applied}; START REPLICA");
                 session.run(call, &sql).await?;
-                self.config.replication_password.give();
+                self.config.replication_password.mark_on_receiver();
             }
         }
-        see_attached(session, &near.superseded, ATTACH, call).await
+        await_receiver(session, &endpoint.superseded, ATTACH_TIMEOUT, call).await
     }
 }
 
-/// Before it follows a member. What it lacks of the old server's log only that one can give, and does while it runs.
-pub(super) async fn leave(state: &State, primary: &Upstream, session: &mut Session, call: &Call) -> Result<(), EngineError> {
-    let lacks = match (state.place(), &primary.primary_position) {
-        (Some(place), Some(Position::Mysql(position))) => place.is_short_of(position),
+/// Ends replication by position before this server follows a member. Only the source can supply the rest of its binlog, so that
+/// is received first if the source still runs.
+pub(super) async fn finish(state: &State, primary: &Upstream, session: &mut Session, call: &Call) -> Result<(), EngineError> {
+    let is_behind = match (state.file_pos(), &primary.primary_position) {
+        (Some(applied), Some(Position::Mysql(position))) => applied.is_behind(position),
         _ => false,
     };
-    if lacks && state.channel.as_ref().is_some_and(|channel| channel.applier_on && !channel.diverged()) {
+    if is_behind && state.channel.as_ref().is_some_and(|channel| channel.applier_on && !channel.diverged()) {
         session.run(call, "SET @started = NOW(6); START REPLICA IO_THREAD").await?;
-        if let Err(error) = see_attached(session, &primary.superseded, ANSWERS, call).await {
+        if let Err(error) = await_receiver(session, &primary.superseded, SOURCE_TIMEOUT, call).await {
             tracing::debug!(%error, "Cannot receive more from the source server");
         }
-        let now = State::read(session, call).await?;
-        if now.channel.as_ref().is_some_and(|channel| channel.receiver == "ON" || !channel.drained(&now.executed)) {
+        let current = State::read(session, call).await?;
+        if current.channel.as_ref().is_some_and(|channel| channel.receiver == "ON" || !channel.is_drained(&current.executed)) {
             return Err(call.error(Fault::Refused, "it must first receive the rest of the source server's binlog"));
         }
     }
-    settle(session, call).await
+    convert_to_gtids(session, call).await
 }

@@ -14,12 +14,10 @@ use crate::replication_tls;
 const FILE: &str = "server-cert.pem";
 /// The server does not write this statement to the binlog.
 const RELOAD: &str = "ALTER INSTANCE RELOAD TLS";
-const HANDSHAKE: Duration = Duration::from_secs(1);
-
-// === impl Mysql ===
+const TLS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Mysql {
-    pub(super) async fn replace_chain_now(&self, host: &dyn Host, chain: String, call: &Call) -> Result<(), EngineError> {
+    pub(super) async fn install_chain(&self, host: &dyn Host, chain: String, call: &Call) -> Result<(), EngineError> {
         // A connection of its own, so that no promotion waits for it.
         let mut session = self.client_port.connect(call).await?;
         let rows = session.rows(call, "SELECT @@ssl_cert AS file").await?;
@@ -28,7 +26,7 @@ impl Mysql {
         }
         // The file may hold a user's certificate that the server has not read yet. It must not be overwritten.
         session.run(call, RELOAD).await?;
-        let loaded = replication_tls::look(EngineKind::Mysql, self.config.port, HANDSHAKE).await?.pin();
+        let loaded = replication_tls::read_chain(EngineKind::Mysql, self.config.port, TLS_TIMEOUT).await?.pin();
         if loaded.is_empty() || !chain.starts_with(&loaded) {
             return Ok(());
         }

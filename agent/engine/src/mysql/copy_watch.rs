@@ -7,74 +7,74 @@ use tokio::time::Instant;
 use super::{Mysql, accounts};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::mysql_family::dump::share;
+use crate::mysql_family::dump::fraction;
 use crate::mysql_family::session::{Call, Target};
 use crate::types::Donor;
 
-const DOING: &str = "make a copy";
+const ACTION: &str = "make a copy";
 
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-const ANSWER: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Nothing comes from a donor that may be dead.
-const STALLED: Duration = Duration::from_secs(120);
+/// After this time without data, the donor may be dead.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Nothing comes from one that answers: it waits for a lock (for up to `clone_ddl_timeout`), or writes its changed pages.
-const DONOR_WAITS: Duration = Duration::from_secs(1800);
+/// The limit if the donor still responds. It may be waiting for a lock (up to `clone_ddl_timeout`) or flushing dirty pages.
+const MAX_STALL: Duration = Duration::from_secs(1800);
 
-/// Stages in which bytes come from the donor. In the others the copier works alone, and does not count: `FILE SYNC` takes as long as the
-/// volume does for each file.
-const STAGES: &str = "SELECT COALESCE(SUM(IF(STAGE IN ('FILE COPY', 'PAGE COPY', 'REDO COPY'), ESTIMATE, 0)), 0) AS estimate, \
+/// Sums the stages that transfer data. The others are local to the recipient and report no progress. `FILE SYNC` takes as long as
+/// the volume needs for each file.
+const PROGRESS_SQL: &str = "SELECT COALESCE(SUM(IF(STAGE IN ('FILE COPY', 'PAGE COPY', 'REDO COPY'), ESTIMATE, 0)), 0) AS estimate, \
      COALESCE(SUM(IF(STAGE IN ('FILE COPY', 'PAGE COPY', 'REDO COPY'), DATA, 0)), 0) AS copied, \
      COALESCE(SUM(STATE = 'In Progress' AND STAGE NOT IN ('FILE COPY', 'PAGE COPY', 'REDO COPY')), 0) AS alone \
      FROM performance_schema.clone_progress";
 
 impl Mysql {
-    /// Reports how far the copy has come; ends only when it has stalled.
-    pub(super) async fn watch_copy(&self, host: &dyn Host, donor: &Donor) -> EngineError {
-        let (mut last, mut moved, mut session) = (0, Instant::now(), None);
-        let mut ask_donor_at = moved + STALLED;
+    /// Reports the clone's progress. Returns only if it has stalled.
+    pub(super) async fn monitor_clone(&self, host: &dyn Host, donor: &Donor) -> EngineError {
+        let (mut last, mut progress_at, mut session) = (0, Instant::now(), None);
+        let mut probe_at = progress_at + STALL_TIMEOUT;
         loop {
-            tokio::time::sleep(LOOK_AGAIN).await;
-            let call = Call::new(DOING, ANSWER);
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let call = Call::new(ACTION, QUERY_TIMEOUT);
             if session.is_none() {
                 session = self.admin_port.connect(&call).await.ok();
             }
             if let Some(open) = session.as_mut() {
-                match open.row(&call, STAGES).await {
+                match open.row(&call, PROGRESS_SQL).await {
                     Ok(row) => {
                         let row = row.unwrap_or_default();
                         let (estimate, copied) = (row.number("estimate").unwrap_or(0), row.number("copied").unwrap_or(0));
-                        let alone = row.number("alone") > Some(0);
-                        if copied != last || alone {
-                            (last, moved) = (copied, Instant::now());
-                            ask_donor_at = moved + STALLED;
+                        let is_local = row.number("alone") > Some(0);
+                        if copied != last || is_local {
+                            (last, progress_at) = (copied, Instant::now());
+                            probe_at = progress_at + STALL_TIMEOUT;
                         }
-                        host.progress(share(copied, estimate), &words(copied, estimate, alone));
+                        host.progress(fraction(copied, estimate), &progress_text(copied, estimate, is_local));
                     }
                     Err(_) => session = None,
                 }
             }
-            if Instant::now() < ask_donor_at {
+            if Instant::now() < probe_at {
                 continue;
             }
-            if moved.elapsed() > DONOR_WAITS || !self.answers(donor).await {
-                let detail = format!("no data received from {} for {} s", donor.member, moved.elapsed().as_secs());
-                return EngineError::new(DOING, Fault::Timeout, detail);
+            if progress_at.elapsed() > MAX_STALL || !self.is_reachable(donor).await {
+                let detail = format!("no data received from {} for {} s", donor.member, progress_at.elapsed().as_secs());
+                return EngineError::new(ACTION, Fault::Timeout, detail);
             }
-            ask_donor_at = Instant::now() + STALLED / 4;
+            probe_at = Instant::now() + STALL_TIMEOUT / 4;
         }
     }
 
-    async fn answers(&self, donor: &Donor) -> bool {
+    async fn is_reachable(&self, donor: &Donor) -> bool {
         let target = Target::to_member(&self.config, donor.member, (donor.host.as_str(), donor.port), accounts::CLONE_ACCOUNT);
-        // Also one that refuses us.
-        target.connect(&Call::new(DOING, ANSWER)).await.map_or_else(|failed| failed.number != 0, |_| true)
+        // A donor that refuses the login is reachable too.
+        target.connect(&Call::new(ACTION, QUERY_TIMEOUT)).await.map_or_else(|failed| failed.number != 0, |_| true)
     }
 }
 
-fn words(copied: u64, estimate: u64, alone: bool) -> String {
+fn progress_text(copied: u64, estimate: u64, is_local: bool) -> String {
     let copied = format!("{} of {} MiB copied", copied >> 20, estimate >> 20);
-    if alone { format!("{copied}, writing it to the disk") } else { copied }
+    if is_local { format!("{copied}, writing it to the disk") } else { copied }
 }

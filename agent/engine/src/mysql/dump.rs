@@ -2,8 +2,8 @@
 //! GTIDs. A consistent dump is loaded into a new directory while writes continue.
 //!
 //! ```text
-//!   <data>.new:  an empty database ─► a server for the agent alone ◄── copy, compare ◄── gate ◄── the source server
-//!                  └ started once more: the system tables, which came with the dump, are brought to this major version
+//!   <data>.new:  empty database ─► temporary server ◄── copy, compare ◄── snapshot barrier ◄── source server
+//!                  └ restarted, to upgrade the dumped system tables to this major version
 //! ```
 //!
 //! Accounts are copied as rows of the grant tables, from the same snapshot. Regent's missing accounts are created afterwards.
@@ -11,108 +11,110 @@
 use std::path::Path;
 
 use regent_core::{EngineKind, MemberId};
-use regent_supervisor::protocol::{Ask, Done, FileContent, Job};
+use regent_supervisor::protocol::{FileContent, Job, Rpc, RpcReply};
 use tokio::time::timeout;
 
 use super::binlog_position::BinlogPosition;
-use super::dump_job::LEFT_OUT;
-use super::reclone::{COPY, REMOVE, SMALL, beside, copier_ended};
-use super::{Mysql, accounts, gate};
+use super::dump_job::EXCLUDED;
+use super::reclone::{COPY_TIMEOUT, REMOVE_TIMEOUT, SHORT_TIMEOUT, exit_error, sibling_dir};
+use super::{Mysql, accounts, snapshot_barrier};
 use crate::error::{EngineError, Fault};
-use crate::external::Place;
+use crate::external::SourceEndpoint;
 use crate::host::Host;
 use crate::mysql_family::copy::Source;
-use crate::mysql_family::dump::{ASKS, DOING};
+use crate::mysql_family::dump::{ACTION, QUERY_TIMEOUT};
 use crate::mysql_family::session::{Call, Target, literal};
 use crate::mysql_family::{dump, external_files};
 
 const KIND: EngineKind = EngineKind::Mysql;
 
-/// What a copy is to become.
-pub(super) struct DumpTarget<'a> {
-    /// Who get accounts in it.
+pub(super) struct DumpOptions<'a> {
+    /// The members that get replication accounts in the copy.
     pub(super) members: &'a [MemberId],
-    /// It will receive by file and position.
+    /// Whether the copy will replicate by file and position.
     pub(super) by_position: bool,
-    /// Its system tables may be of another version. An upgrade gives accounts the rights that were split off from theirs.
-    pub(super) upgraded: bool,
+    /// Whether the system tables may have another version. An upgrade grants accounts the privileges that were split off from
+    /// theirs.
+    pub(super) needs_upgrade: bool,
 }
 
 impl Mysql {
-    /// Makes the copy; the caller swaps it in.
-    pub(super) async fn take_dump(
+    /// Creates the copy in `<data>.new`. The caller swaps it in.
+    pub(super) async fn copy_source(
         &self,
         host: &dyn Host,
-        (place, source): (&Place, &Target),
-        wanted: &DumpTarget<'_>,
+        (endpoint, source): (&SourceEndpoint, &Target),
+        options: &DumpOptions<'_>,
     ) -> Result<(), EngineError> {
-        let call = Call::new(DOING, ASKS);
+        let call = Call::new(ACTION, QUERY_TIMEOUT);
         let mut session = source.connect(&call).await?;
         let bytes = dump::size(&mut session, &call, KIND).await?;
-        let what = dump::system_tables(&mut session).await?;
-        // They come first, because the server refuses `CREATE USER` once it has the grant tables of an older series.
-        let stand_ins = dump::stand_ins(&mut session, LEFT_OUT).await?.into_iter().flat_map(|stand_in| stand_in.create);
-        let first_accounts = accounts::scratch(&self.config) + &accounts::file(&stand_ins.collect::<Vec<_>>());
+        let dump_args = dump::system_tables(&mut session).await?;
+        // These accounts come first, because the server refuses `CREATE USER` once it has the grant tables of an older major
+        // version.
+        let definers = dump::placeholders(&mut session, EXCLUDED).await?.into_iter().flat_map(|definer| definer.create);
+        let first_accounts = accounts::scratch_sql(&self.config) + &accounts::init_file(&definers.collect::<Vec<_>>());
         drop(session);
-        if dump::is_there(host, bytes).await? {
+        if dump::copy_exists(host, bytes).await? {
             return Ok(());
         }
-        external_files::look(host, &self.config, DOING).await?;
-        host.ask(Ask::Run(Job::RemoveNew), REMOVE).await?;
-        let new = beside(&self.config.data_dir, ".new");
+        external_files::check_dirs(host, &self.config, ACTION).await?;
+        host.ask(Rpc::Run(Job::RemoveNew), REMOVE_TIMEOUT).await?;
+        let new_dir = sibling_dir(&self.config.data_dir, ".new");
         host.progress(0.0, "creating an empty database for the dump");
-        self.initialise_directory(host, DOING, &new, first_accounts).await?;
-        let fill = Box::pin(async {
+        self.initialise_directory(host, ACTION, &new_dir, first_accounts).await?;
+        let load = Box::pin(async {
             let mut sink = dump::connect_when_ready(&self.admin_port).await?;
             let mut source = Source::connect(source).await?;
-            let (executed, reached) = gate::snapshot(host, &mut source, wanted.by_position).await?;
+            let (executed, position) = snapshot_barrier::snapshot(host, &mut source, options.by_position).await?;
             sink.run(&format!("SET GLOBAL gtid_purged = {}", literal(&executed))).await?;
-            let views = dump::copy_server(&mut source, &mut sink, LEFT_OUT).await?;
+            let views = dump::copy_server(&mut source, &mut sink, EXCLUDED).await?;
             dump::create_programs(views, &mut sink).await?;
-            sink.run("SHUTDOWN").await.map(|()| reached)
+            sink.run("SHUTDOWN").await.map(|()| position)
         });
-        let reached = dump::run(host, self.dump_job(place, what, &new), (&self.admin_port, KIND, bytes), fill).await?;
-        self.renew_system_tables(host, &new, wanted, reached).await?;
-        external_files::place(host, &self.config, DOING).await?;
+        let position =
+            dump::run(host, self.dump_job(endpoint, dump_args, &new_dir), (&self.admin_port, KIND, bytes), load).await?;
+        self.upgrade_copy(host, &new_dir, options, position).await?;
+        external_files::relocate(host, &self.config, ACTION).await?;
         host.progress(1.0, "the copy is complete");
         Ok(())
     }
 
-    /// As a new program does with old data. From `place` on it will receive.
-    async fn renew_system_tables(
+    /// Runs the server's own upgrade on the copy, and configures replication to start at `position`.
+    async fn upgrade_copy(
         &self,
         host: &dyn Host,
-        new: &Path,
-        wanted: &DumpTarget<'_>,
-        place: Option<BinlogPosition>,
+        new_dir: &Path,
+        options: &DumpOptions<'_>,
+        position: Option<BinlogPosition>,
     ) -> Result<(), EngineError> {
         host.progress(0.99, "upgrading the system tables to this major version");
-        let own = FileContent {
+        let init_file = FileContent {
             path: self.run_file("init.sql"),
-            text: accounts::file(&accounts::brought(&self.config, wanted.members)),
+            text: accounts::init_file(&accounts::source_sql(&self.config, options.members)),
         };
-        let upgrade = if wanted.upgraded { "--upgrade=FORCE" } else { "--upgrade=AUTO" };
-        let more = [upgrade.to_owned(), format!("--init-file={}", own.path.display())];
-        let args = self.reader(new).into_iter().chain(more).collect();
-        let job = host.ask(Ask::Run(self.mysqld(args, vec![own], COPY)), COPY + SMALL);
+        let upgrade = if options.needs_upgrade { "--upgrade=FORCE" } else { "--upgrade=AUTO" };
+        let extra_args = [upgrade.to_owned(), format!("--init-file={}", init_file.path.display())];
+        let args = self.loader_args(new_dir).into_iter().chain(extra_args).collect();
+        let job = host.ask(Rpc::Run(self.mysqld_job(args, vec![init_file], COPY_TIMEOUT)), COPY_TIMEOUT + SHORT_TIMEOUT);
         tokio::pin!(job);
         let mut session = tokio::select! {
-            ended = &mut job => return Err(copier_ended(ended)),
-            up = self.copier_is_up(host, COPY) => up?,
+            ended = &mut job => return Err(exit_error(ended)),
+            up = self.await_recipient(host, COPY_TIMEOUT) => up?,
         };
-        // The way there is told with the order to follow.
-        let channel =
-            place.map(|place| format!("CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'outside.invalid', {}", place.options()));
-        let placed = session.run(&Call::new(DOING, ASKS), channel.as_deref().unwrap_or("DO 0")).await;
+        // The follow order supplies the real address.
+        let channel = position
+            .map(|position| format!("CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'outside.invalid', {}", position.options()));
+        let result = session.run(&Call::new(ACTION, QUERY_TIMEOUT), channel.as_deref().unwrap_or("DO 0")).await;
         drop(session);
-        self.end_copier(host).await;
-        match timeout(SMALL * 10, &mut job).await {
-            Ok(Ok(Done::JobDone { code: 0, .. })) => Ok(placed?),
-            Ok(ended) => Err(copier_ended(ended)),
+        self.stop_recipient(host).await;
+        match timeout(SHORT_TIMEOUT * 10, &mut job).await {
+            Ok(Ok(RpcReply::JobDone { code: 0, .. })) => Ok(result?),
+            Ok(ended) => Err(exit_error(ended)),
             Err(_) => {
-                host.ask(Ask::CancelJob, SMALL).await?;
-                let _cancelled = timeout(SMALL, &mut job).await;
-                Err(EngineError::new(DOING, Fault::Timeout, "the temporary server did not stop"))
+                host.ask(Rpc::CancelJob, SHORT_TIMEOUT).await?;
+                let _cancelled = timeout(SHORT_TIMEOUT, &mut job).await;
+                Err(EngineError::new(ACTION, Fault::Timeout, "the temporary server did not stop"))
             }
         }
     }

@@ -16,7 +16,7 @@ use crate::mysql_family::session::{Call, Session, literal};
 use crate::traits::ErrantTransactions;
 
 /// The longest that one empty transaction may delay a change of role.
-const COMMIT: Duration = Duration::from_millis(300);
+const COMMIT_TIMEOUT: Duration = Duration::from_millis(300);
 
 #[async_trait]
 impl ErrantTransactions for Mysql {
@@ -37,10 +37,10 @@ impl ErrantTransactions for Mysql {
         let call = &Call::new("cover errant transactions", deadline);
         let sql = &mut self.admin_port.connect(call).await?;
         let missing = found.minus(&executed(sql, call).await?);
-        for (source, number) in missing.each() {
+        for (source, number) in missing.gtids() {
             // `super_read_only` does not stop an empty transaction, so a demotion must not come between the check and the commit.
             let _role = self.control(call).await?;
-            let call = &call.within(COMMIT);
+            let call = &call.within(COMMIT_TIMEOUT);
             let busy = format!("SELECT @@GLOBAL.read_only OR LOCATE({}, @@GLOBAL.gtid_owned) AS busy", literal(source));
             if sql.row(call, &busy).await?.is_none_or(|row| row.flag("busy")) {
                 return Err(call.error(Fault::Refused, "the server is read-only, or an earlier attempt waits for a replica"));

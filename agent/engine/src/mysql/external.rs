@@ -14,19 +14,19 @@ use super::state::gtids;
 use super::{Mysql, accounts, dump, read_only_bypass};
 use crate::config::{Config, replication_account};
 use crate::error::{EngineError, Fault};
-use crate::examine::{Examined, family_outside};
-use crate::external::{ExternalServer, Look, Permit, Place};
+use crate::examine::{PreflightReport, family_source};
+use crate::external::{ExternalServer, Permit, SourceEndpoint, SourceStatus};
 use crate::host::Host;
-use crate::mysql_family::dump::DOING;
+use crate::mysql_family::dump::ACTION;
 use crate::mysql_family::privileges::LoginPrivileges;
 use crate::mysql_family::session::{Call, PersistentConnection, Row, Session, SqlError, Target, literal};
-use crate::mysql_family::setup::SILENT;
+use crate::mysql_family::setup::NO_BINLOG;
 
-/// Accounts and plugins: somebody may hold a lock for a while.
-const CHANGES: Duration = Duration::from_secs(30);
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+/// Changes to accounts and plugins may have to wait for a lock.
+const DDL_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-const LOOK: &str = "SELECT @@GLOBAL.gtid_executed AS executed, @@GLOBAL.version AS version, @@GLOBAL.read_only AS shut, \
+const STATUS_SQL: &str = "SELECT @@GLOBAL.gtid_executed AS executed, @@GLOBAL.version AS version, @@GLOBAL.read_only AS shut, \
     @@GLOBAL.super_read_only AS fenced, \
     (SELECT COUNT(*) FROM information_schema.USER_ATTRIBUTES WHERE USER = 'regent' AND HOST = 'localhost' AND ATTRIBUTE LIKE '%regent_closed%') \
     AS closed, \
@@ -37,140 +37,136 @@ const LOOK: &str = "SELECT @@GLOBAL.gtid_executed AS executed, @@GLOBAL.version 
 const CAN_CLONE: &str =
     "SELECT COUNT(*) AS active FROM information_schema.PLUGINS WHERE PLUGIN_NAME = 'clone' AND PLUGIN_STATUS = 'ACTIVE'";
 
-/// `read_only` alone does not bind who has all rights.
-const TO_DO: &str = "block writes manually (`move_in.closed_by_hand`): SET PERSIST super_read_only = ON, then repeat the cutover";
+/// `read_only` alone does not stop privileged accounts.
+const MANUAL_STEPS: &str =
+    "block writes manually (`move_in.closed_by_hand`): SET PERSIST super_read_only = ON, then repeat the cutover";
 
-const TO_DO_MANAGED: &str = "block writes manually (`move_in.closed_by_hand`): have its provider set read_only or super_read_only, then repeat \
+const PROVIDER_STEPS: &str = "block writes manually (`move_in.closed_by_hand`): have its provider set read_only or super_read_only, then repeat \
      the cutover";
 
-/// By which accounts there are known for this cluster's. Members that began by file and position go on so, whatever `gtid_mode` becomes.
-fn remark(by_position: bool) -> &'static str {
+/// The comment that identifies this cluster's accounts on the source. It also keeps members that started by file and position in
+/// that mode, even if `gtid_mode` changes.
+fn account_tag(by_position: bool) -> &'static str {
     if by_position { "of Regent, which moves in by position" } else { "of Regent, which moves in" }
 }
 
-/// On an account of Regent's there.
-const MARK: &str = "ALTER USER 'regent'@'localhost' ATTRIBUTE '{\"regent_closed\": true}'";
-const NO_MARK: &str = "ALTER USER 'regent'@'localhost' ATTRIBUTE '{\"regent_closed\": null}'";
+/// The marker is an attribute of Regent's account on the source.
+const SET_MARKER: &str = "ALTER USER 'regent'@'localhost' ATTRIBUTE '{\"regent_closed\": true}'";
+const CLEAR_MARKER: &str = "ALTER USER 'regent'@'localhost' ATTRIBUTE '{\"regent_closed\": null}'";
 
-/// Whoever came by this account; who stays could open it again.
-const OTHERS: &str = "SELECT ID AS id FROM performance_schema.processlist WHERE ID <> CONNECTION_ID() AND USER = ";
+/// Other sessions of the migration login. Any that remain could unblock writes.
+const OTHER_SESSIONS: &str = "SELECT ID AS id FROM performance_schema.processlist WHERE ID <> CONNECTION_ID() AND USER = ";
 
-/// By that account, over the network.
-pub(super) struct Server {
+/// Reached over the network, with the migration login.
+pub(super) struct SourceServer {
     config: Config,
-    place: Place,
+    endpoint: SourceEndpoint,
     target: Target,
-    looks: PersistentConnection,
+    monitor: PersistentConnection,
 }
 
-// === impl Server ===
-
-impl Server {
-    pub(super) fn new(config: &Config, place: &Place) -> Self {
-        let way = config.wire.way(EngineKind::Mysql, MemberId::OUTSIDE, &place.host, place.port);
-        let target = Target::new(&place.host, place.port, &place.login, &place.password).by(way).only_verified(place.is_site);
-        Self { config: config.clone(), place: place.clone(), looks: PersistentConnection::new(target.clone()), target }
+impl SourceServer {
+    pub(super) fn new(config: &Config, endpoint: &SourceEndpoint) -> Self {
+        let tunnel = config.wire.tunnel(EngineKind::Mysql, MemberId::SOURCE, &endpoint.host, endpoint.port);
+        let target = Target::new(&endpoint.host, endpoint.port, &endpoint.login, &endpoint.password)
+            .via(tunnel)
+            .only_verified(endpoint.is_site);
+        Self { config: config.clone(), endpoint: endpoint.clone(), monitor: PersistentConnection::new(target.clone()), target }
     }
 
-    fn named(&self, failed: SqlError) -> EngineError {
-        let Place { host, port, login, .. } = &self.place;
+    fn with_address(&self, failed: SqlError) -> EngineError {
+        let SourceEndpoint { host, port, login, .. } = &self.endpoint;
         EngineError { detail: format!("{host}:{port} as {login}: {}", failed.error.detail), ..failed.error }
     }
 
-    async fn ask(&self, call: &Call) -> Result<Session, EngineError> {
-        self.target.connect(call).await.map_err(|failed| self.named(failed))
+    async fn logged_session(&self, call: &Call) -> Result<Session, EngineError> {
+        self.target.connect(call).await.map_err(|failed| self.with_address(failed))
     }
 
-    /// What it changes there is no history.
-    async fn connect(&self, call: &Call) -> Result<Session, EngineError> {
-        self.target.clone().silent().connect(call).await.map_err(|failed| self.named(failed))
+    async fn unlogged_session(&self, call: &Call) -> Result<Session, EngineError> {
+        self.target.clone().unlogged().connect(call).await.map_err(|failed| self.with_address(failed))
     }
 
-    /// `now` is a look.
-    fn is_by_position(&self, now: &Row) -> bool {
-        now.flag("by_position") && !self.place.is_site
+    fn is_by_position(&self, status: &Row) -> bool {
+        status.flag("by_position") && !self.endpoint.is_site
     }
 
-    /// All that it had written at the look `now`, or by now.
-    async fn position(&self, now: &Row, session: &mut Session, call: &Call) -> Result<Position, EngineError> {
-        let executed = gtids(now.text("executed"), call)?;
-        Ok(Position::Mysql(match self.is_by_position(now) {
+    /// Covers at least everything that the source had written when `status` was read.
+    async fn position(&self, status: &Row, session: &mut Session, call: &Call) -> Result<Position, EngineError> {
+        let executed = gtids(status.text("executed"), call)?;
+        Ok(Position::Mysql(match self.is_by_position(status) {
             true => executed.union(&BinlogPosition::end_of_log(session, call).await?.gtids()),
             false => executed,
         }))
     }
 
-    /// What people have yet to do, so that nobody can write; `now` is a look.
-    async fn to_do(now: &Row, session: &mut Session, call: &Call) -> Result<Option<String>, EngineError> {
-        if now.flag("fenced") {
+    /// The operator's remaining steps to block all writes.
+    async fn manual_steps(status: &Row, session: &mut Session, call: &Call) -> Result<Option<String>, EngineError> {
+        if status.flag("fenced") {
             return Ok(None);
         }
-        if !LoginPrivileges::ask(session, call).await?.is_limited() {
-            return Ok(Some(TO_DO.to_owned()));
+        if !LoginPrivileges::read(session, call).await?.is_limited() {
+            return Ok(Some(MANUAL_STEPS.to_owned()));
         }
-        // Before it is closed, for then no right can be taken away any more.
-        let unbound = read_only_bypass::told(session, call).await?;
-        Ok(unbound.or_else(|| (!now.flag("shut")).then(|| TO_DO_MANAGED.to_owned())))
+        // This is reported first, because privileges cannot be revoked once the server is read-only.
+        let bypass = read_only_bypass::problem(session, call).await?;
+        Ok(bypass.or_else(|| (!status.flag("shut")).then(|| PROVIDER_STEPS.to_owned())))
     }
 
-    /// Only the accounts by which members receive, and only those that are missing: they are in its history.
-    async fn admit_openly(
-        &self,
-        members: &[MemberId],
-        remark: &str,
-        session: &mut Session,
-        call: &Call,
-    ) -> Result<(), EngineError> {
-        let there = "SELECT User AS name FROM mysql.user WHERE User LIKE 'regent%' AND Host = '%' AND Repl_slave_priv = 'Y'";
-        let there = session.rows(call, there).await?;
-        for member in members.iter().filter(|member| !there.iter().any(|row| row.text("name") == replication_account(**member))) {
-            session.run(call, &accounts::remarked(*member, &self.config.replication_password, remark).join("; ")).await?;
+    /// Creates only the missing replication accounts, because these statements are binlogged.
+    async fn admit_logged(&self, members: &[MemberId], tag: &str, session: &mut Session, call: &Call) -> Result<(), EngineError> {
+        let existing = "SELECT User AS name FROM mysql.user WHERE User LIKE 'regent%' AND Host = '%' AND Repl_slave_priv = 'Y'";
+        let existing = session.rows(call, existing).await?;
+        for member in
+            members.iter().filter(|member| !existing.iter().any(|row| row.text("name") == replication_account(**member)))
+        {
+            session.run(call, &accounts::tagged_member_sql(*member, &self.config.replication_password, tag).join("; ")).await?;
         }
         Ok(())
     }
 
-    /// A look, which refuses a server that others write to.
-    async fn look_alone(session: &mut Session, call: &Call) -> Result<Row, EngineError> {
-        let now = session.row(call, LOOK).await?.unwrap_or_default();
-        if now.optional("appliers").is_some() {
+    /// Reads the status. Fails if the source replicates from another server.
+    async fn standalone_status(session: &mut Session, call: &Call) -> Result<Row, EngineError> {
+        let status = session.row(call, STATUS_SQL).await?.unwrap_or_default();
+        if status.optional("appliers").is_some() {
             return Err(call.error(
                 Fault::Refused,
                 "it replicates from another server, whose writes cannot be blocked here: STOP REPLICA first",
             ));
         }
-        Ok(now)
+        Ok(status)
     }
 
-    async fn shut(&self, session: &mut Session, call: &Call) -> Result<Position, EngineError> {
-        let now = Self::look_alone(session, call).await?;
-        if now.flag("shut") && !now.flag("closed") {
+    async fn block_writes(&self, session: &mut Session, call: &Call) -> Result<Position, EngineError> {
+        let status = Self::standalone_status(session, call).await?;
+        if status.flag("shut") && !status.flag("closed") {
             return Err(call
                 .error(Fault::Refused, "read_only was set outside Regent: SET GLOBAL read_only = OFF, then repeat the cutover"));
         }
-        if !now.flag("closed") {
-            // First: an attempt that fails may leave it half closed, and is taken back by that.
-            session.run(call, MARK).await?;
+        if !status.flag("closed") {
+            // The marker comes first, so that a partly failed attempt can be undone.
+            session.run(call, SET_MARKER).await?;
         }
-        let wait = call.left().as_secs().saturating_sub(2).max(1);
-        let close = format!(
+        let wait = call.remaining().as_secs().saturating_sub(2).max(1);
+        let sql = format!(
             "SET PERSIST_ONLY super_read_only = ON; SET SESSION lock_wait_timeout = {wait}; SET GLOBAL super_read_only = ON; \
              SET SESSION lock_wait_timeout = 2"
         );
-        session.run(call, &close).await?;
-        let others = session.rows(call, &format!("{OTHERS}{}", literal(&self.place.login))).await?;
+        session.run(call, &sql).await?;
+        let others = session.rows(call, &format!("{OTHER_SESSIONS}{}", literal(&self.endpoint.login))).await?;
         let others: Vec<String> = others.iter().map(|other| other.text("id").to_owned()).collect();
         for other in &others {
-            // It may have left.
+            // The session may already have ended.
             let _gone = session.run(call, &format!("KILL {other}")).await;
         }
-        let left = format!("SELECT 1 FROM performance_schema.processlist WHERE ID IN (0, {}) LIMIT 1", others.join(", "));
-        while !others.is_empty() && session.row(call, &left).await?.is_some() {
-            if call.left() < LOOK_AGAIN * 2 {
+        let remaining = format!("SELECT 1 FROM performance_schema.processlist WHERE ID IN (0, {}) LIMIT 1", others.join(", "));
+        while !others.is_empty() && session.row(call, &remaining).await?.is_some() {
+            if call.remaining() < POLL_INTERVAL * 2 {
                 return Err(call.error(Fault::Timeout, "sessions of other agents did not end"));
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let last = session.row(call, LOOK).await?.unwrap_or_default();
+        let last = session.row(call, STATUS_SQL).await?.unwrap_or_default();
         if !last.flag("fenced") {
             return Err(call.error(Fault::Server, "it is still writable after super_read_only"));
         }
@@ -179,127 +175,127 @@ impl Server {
 }
 
 #[async_trait]
-impl ExternalServer for Server {
-    async fn examine(&self, members: &[MemberId]) -> Result<Examined, EngineError> {
-        let call = Call::new("query the source server", CHANGES);
+impl ExternalServer for SourceServer {
+    async fn examine(&self, members: &[MemberId]) -> Result<PreflightReport, EngineError> {
+        let call = Call::new("query the source server", DDL_TIMEOUT);
         let sql = "SELECT COUNT(*) > 0 AS ours FROM information_schema.USER_ATTRIBUTES WHERE USER LIKE 'regent%' AND ATTRIBUTE LIKE '%moves in%'";
-        let ours = self.ask(&call).await?.row(&call, sql).await?.unwrap_or_default().flag("ours");
-        family_outside::examine(EngineKind::Mysql, &self.target, &self.config, members, ours, &self.place).await
+        let is_prepared = self.logged_session(&call).await?.row(&call, sql).await?.unwrap_or_default().flag("ours");
+        family_source::examine(EngineKind::Mysql, &self.target, &self.config, members, is_prepared, &self.endpoint).await
     }
 
     async fn admit(&self, members: &[MemberId]) -> Result<(), EngineError> {
-        let call = Call::new("create accounts on the source server", CHANGES);
-        if self.place.is_site {
-            let accounts = members.iter().flat_map(|member| accounts::replication(*member, &self.config.replication_password));
-            // That a member was locked out here, when this cluster served, went there with a copy.
+        let call = Call::new("create accounts on the source server", DDL_TIMEOUT);
+        if self.endpoint.is_site {
+            let accounts = members.iter().flat_map(|member| accounts::member_sql(*member, &self.config.replication_password));
+            // An account that was locked while this cluster was active may have reached that site with a clone.
             let unlock =
                 |member: &MemberId| format!("ALTER USER IF EXISTS '{}'@'%' ACCOUNT UNLOCK", replication_account(*member));
-            let all: Vec<String> = accounts.chain(members.iter().map(unlock)).collect();
-            return Ok(self.ask(&call).await?.run(&call, &all.join("; ")).await?);
+            let statements: Vec<String> = accounts.chain(members.iter().map(unlock)).collect();
+            return Ok(self.logged_session(&call).await?.run(&call, &statements.join("; ")).await?);
         }
-        let mut session = self.ask(&call).await?;
-        let by_position = self.is_by_position(&session.row(&call, LOOK).await?.unwrap_or_default());
-        if LoginPrivileges::ask(&mut session, &call).await?.is_limited() {
-            return self.admit_openly(members, remark(by_position), &mut session, &call).await;
+        let mut session = self.logged_session(&call).await?;
+        let by_position = self.is_by_position(&session.row(&call, STATUS_SQL).await?.unwrap_or_default());
+        if LoginPrivileges::read(&mut session, &call).await?.is_limited() {
+            return self.admit_logged(members, account_tag(by_position), &mut session, &call).await;
         }
-        let mut session = self.connect(&call).await?;
-        // The quick way of a copy. Without it a member reads a dump.
+        let mut session = self.unlogged_session(&call).await?;
+        // Cloning is the fast method. Without the plugin, members load a dump.
         if !by_position
             && !session.row(&call, CAN_CLONE).await?.unwrap_or_default().flag("active")
             && let Err(failed) = session.run(&call, "INSTALL PLUGIN clone SONAME 'mysql_clone.so'").await
         {
             tracing::info!(error = %failed, "The source server cannot be cloned");
         }
-        let lines = accounts::brought(&self.config, members).join("; ");
-        let remark = format!("ALTER USER 'regent'@'localhost' COMMENT {}", literal(remark(by_position)));
-        Ok(session.run(&call, &format!("{lines}; {remark}")).await?)
+        let lines = accounts::source_sql(&self.config, members).join("; ");
+        let tag_sql = format!("ALTER USER 'regent'@'localhost' COMMENT {}", literal(account_tag(by_position)));
+        Ok(session.run(&call, &format!("{lines}; {tag_sql}")).await?)
     }
 
-    async fn look(&self, deadline: Duration) -> Result<Look, EngineError> {
+    async fn look(&self, deadline: Duration) -> Result<SourceStatus, EngineError> {
         let call = Call::new("inspect the source server", deadline);
-        let mut session = self.looks.lock(&call).await.map_err(|failed| self.named(failed))?;
-        let row = session.row(&call, LOOK).await?.unwrap_or_default();
-        let (closed, by_hand) = (row.flag("closed"), self.place.closed_by_hand);
-        let shut = "it is not writable (read_only): set `move_in.from` to the writable server";
-        let to_do = if by_hand { Self::to_do(&row, &mut session, &call).await? } else { None };
-        Ok(Look {
+        let mut session = self.monitor.lock(&call).await.map_err(|failed| self.with_address(failed))?;
+        let row = session.row(&call, STATUS_SQL).await?.unwrap_or_default();
+        let (closed, by_hand) = (row.flag("closed"), self.endpoint.closed_by_hand);
+        let problem = "it is not writable (read_only): set `move_in.from` to the writable server";
+        let to_do = if by_hand { Self::manual_steps(&row, &mut session, &call).await? } else { None };
+        Ok(SourceStatus {
             position: self.position(&row, &mut session, &call).await?,
             system_id: String::new(),
             version: row.text("version").to_owned(),
             closed,
             writable: !row.flag("shut"),
-            trouble: if row.flag("shut") && !closed && !by_hand { shut.to_owned() } else { String::new() },
+            trouble: if row.flag("shut") && !closed && !by_hand { problem.to_owned() } else { String::new() },
             to_do: to_do.unwrap_or_default(),
         })
     }
 
-    /// Members of its series clone it, as they do a primary.
+    /// Members of the source's major version clone it like any primary.
     async fn copy(&self, host: &dyn Host, members: &[MemberId]) -> Result<bool, EngineError> {
-        if self.place.is_site {
+        if self.endpoint.is_site {
             return Ok(false);
         }
-        let call = Call::new(DOING, CHANGES);
-        let mut session = self.ask(&call).await?;
+        let call = Call::new(ACTION, DDL_TIMEOUT);
+        let mut session = self.logged_session(&call).await?;
         let has_plugin = session.row(&call, CAN_CLONE).await?.unwrap_or_default().flag("active");
-        let by_position = self.is_by_position(&session.row(&call, LOOK).await?.unwrap_or_default());
+        let by_position = self.is_by_position(&session.row(&call, STATUS_SQL).await?.unwrap_or_default());
         drop(session);
-        let examined = family_outside::examine(EngineKind::Mysql, &self.target, &self.config, members, true, &self.place).await?;
-        let heritage = examined.heritage;
-        let own = Mysql::new(self.config.clone())?;
-        let versions = crate::mysql_family::dump::versions(host, EngineKind::Mysql, &heritage.version).await?;
-        if has_plugin && !by_position && !heritage.is_dumped && versions.is_none_or(|(own, old)| own.clones(old)) {
+        let report = family_source::examine(EngineKind::Mysql, &self.target, &self.config, members, true, &self.endpoint).await?;
+        let profile = report.heritage;
+        let local = Mysql::new(self.config.clone())?;
+        let versions = crate::mysql_family::dump::check_versions(host, EngineKind::Mysql, &profile.version).await?;
+        if has_plugin && !by_position && !profile.is_dumped && versions.is_none_or(|(local, old)| local.can_clone(old)) {
             return Ok(false);
         }
-        if !heritage.of_a_dump.is_empty() {
-            let refusals: Vec<String> = heritage.of_a_dump.iter().map(ToString::to_string).collect();
+        if !profile.of_a_dump.is_empty() {
+            let refusals: Vec<String> = profile.of_a_dump.iter().map(ToString::to_string).collect();
             return Err(call.error(Fault::Refused, refusals.join(". ")));
         }
-        let wanted = dump::DumpTarget { members, by_position, upgraded: versions.is_none_or(|(own, old)| own != old) };
-        own.take_dump(host, (&self.place, &self.target), &wanted).await.map(|()| true)
+        let options = dump::DumpOptions { members, by_position, needs_upgrade: versions.is_none_or(|(local, old)| local != old) };
+        local.copy_source(host, (&self.endpoint, &self.target), &options).await.map(|()| true)
     }
 
-    /// Settings do not lie in the data: people say them on the members.
+    /// The data contain no parameters. The operator configures them on the members.
     async fn inherit(&self, _host: &dyn Host) -> Result<(), EngineError> {
         Ok(())
     }
 
     async fn close(&self, permit: &dyn Permit, deadline: Duration) -> Result<Position, EngineError> {
         let call = Call::new("block writes on the source server", deadline);
-        let mut session = self.connect(&call).await?;
+        let mut session = self.unlogged_session(&call).await?;
         if !permit.holds().await {
             return Err(call.error(Fault::Refused, "another agent is now the coordinator"));
         }
-        self.shut(&mut session, &call).await
+        self.block_writes(&mut session, &call).await
     }
 
     async fn closed(&self, deadline: Duration) -> Result<Position, EngineError> {
         let call = Call::new("verify that writes have stopped on the source server", deadline);
-        let mut session = self.ask(&call).await?;
+        let mut session = self.logged_session(&call).await?;
         let mut last = Row::default();
-        // What the first look tells may be older than the end of writes.
+        // Checks twice, because the first status may predate the last write.
         for _ in 0..2 {
-            last = Self::look_alone(&mut session, &call).await?;
-            if let Some(to_do) = Self::to_do(&last, &mut session, &call).await? {
-                return Err(call.error(Fault::Refused, to_do));
+            last = Self::standalone_status(&mut session, &call).await?;
+            if let Some(steps) = Self::manual_steps(&last, &mut session, &call).await? {
+                return Err(call.error(Fault::Refused, steps));
             }
         }
         self.position(&last, &mut session, &call).await
     }
 
-    /// `super_read_only` binds whoever is there.
+    /// `super_read_only` also applies to connected sessions.
     async fn keep_out(&self, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
 
     async fn open(&self, permit: &dyn Permit, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("unblock the source server", deadline);
-        let mut session = self.ask(&call).await?;
+        let mut session = self.logged_session(&call).await?;
         if !permit.holds().await {
             return Err(call.error(Fault::Refused, "another agent is now the coordinator"));
         }
-        if session.row(&call, LOOK).await?.unwrap_or_default().flag("closed") {
-            let open = "SET GLOBAL super_read_only = OFF; SET GLOBAL read_only = OFF; RESET PERSIST IF EXISTS super_read_only";
-            session.run(&call, &format!("{SILENT}; {open}; {NO_MARK}")).await?;
+        if session.row(&call, STATUS_SQL).await?.unwrap_or_default().flag("closed") {
+            let unblock = "SET GLOBAL super_read_only = OFF; SET GLOBAL read_only = OFF; RESET PERSIST IF EXISTS super_read_only";
+            session.run(&call, &format!("{NO_BINLOG}; {unblock}; {CLEAR_MARKER}")).await?;
         }
         Ok(())
     }
@@ -312,10 +308,12 @@ mod tests {
     use crate::config::tests::config;
 
     #[tokio::test]
-    async fn a_server_of_another_site_that_nothing_verifies_is_sent_no_password() {
+    async fn unverified_server_of_another_site_gets_no_password() {
         let (login, password) = ("root".to_owned(), Secret::new("x"));
-        let place = Place { host: "127.0.0.1".to_owned(), port: 1, login, password, is_site: true, closed_by_hand: false };
-        let refused = Server::new(&config(&[]), &place).look(Duration::from_secs(1)).await.expect_err("nobody was verified");
+        let endpoint =
+            SourceEndpoint { host: "127.0.0.1".to_owned(), port: 1, login, password, is_site: true, closed_by_hand: false };
+        let refused =
+            SourceServer::new(&config(&[]), &endpoint).look(Duration::from_secs(1)).await.expect_err("nobody was verified");
         assert_eq!(refused.fault, Fault::Refused, "{refused}");
     }
 }

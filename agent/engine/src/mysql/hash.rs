@@ -1,44 +1,43 @@
 //! A password as MySQL's `caching_sha2_password` stores it: SHA-256-crypt with 5000 rounds and a salt of 20 characters.
 //!
-//! An account that is made with its hash is beyond every policy for passwords: the server cannot look into it. The method is Ulrich
-//! Drepper's "Unix crypt using SHA-256"; other implementations of it cut the salt off after 16 characters.
+//! No password policy applies to an account that is created from a hash, because the server cannot inspect it. The algorithm is
+//! Ulrich Drepper's "Unix crypt using SHA-256". Other implementations truncate the salt to 16 characters.
 
 use std::hash::{BuildHasher as _, RandomState};
 
 use ring::digest::{SHA256, digest};
 
-/// Characters of the salt, and of the hash's text.
+/// Encodes the salt and the digest.
 const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-const SALT: usize = 20;
-/// Characters of the hash behind it.
-const TEXT: usize = 43;
+const SALT_LEN: usize = 20;
+const DIGEST_LEN: usize = 43;
 
-/// Written in the hash as thousands.
+/// The hash stores this in thousands.
 const ROUNDS: usize = 5000;
 
-/// What `IDENTIFIED WITH caching_sha2_password AS '…'` takes. Plain characters only, and another text at each call.
-pub(super) fn stored(password: &str) -> String {
-    let mut salt = [0; SALT];
+/// The value for `IDENTIFIED WITH caching_sha2_password AS '…'`. It needs no escaping, and has a new salt at each call.
+pub(super) fn generate(password: &str) -> String {
+    let mut salt = [0; SALT_LEN];
     // Salts must differ, and need not be secret.
     let random = RandomState::new();
     for (index, part) in salt.chunks_mut(10).enumerate() {
         let mut bits = random.hash_one(index);
-        for place in part {
-            *place = ALPHABET[(bits % 64) as usize];
+        for byte in part {
+            *byte = ALPHABET[(bits % 64) as usize];
             bits /= 64;
         }
     }
     with_salt(password.as_bytes(), &salt)
 }
 
-/// Whether the server's `authentication_string` is that of this password. Its salts may have any bytes, and its rounds are written as
-/// thousands, in hexadecimal.
-pub(super) fn fits(stored: &[u8], password: &str) -> bool {
+/// Whether a stored `authentication_string` matches `password`. The server's salts may contain any byte, and it stores the rounds
+/// in thousands, in hexadecimal.
+pub(super) fn verify(stored: &[u8], password: &str) -> bool {
     let Some((rounds, rest)) = stored.strip_prefix(b"$A$").and_then(|rest| rest.split_at_checked(3)) else { return false };
     let rounds = std::str::from_utf8(rounds).ok().and_then(|text| usize::from_str_radix(text, 16).ok()).unwrap_or(0);
-    match rest.strip_prefix(b"$").and_then(|rest| rest.split_at_checked(SALT)) {
-        Some((salt, text)) => text.len() == TEXT && digest_of(password.as_bytes(), salt, rounds * 1000).as_bytes() == text,
+    match rest.strip_prefix(b"$").and_then(|rest| rest.split_at_checked(SALT_LEN)) {
+        Some((salt, text)) => text.len() == DIGEST_LEN && digest_of(password.as_bytes(), salt, rounds * 1000).as_bytes() == text,
         None => false,
     }
 }
@@ -68,7 +67,7 @@ fn digest_of(password: &[u8], salt: &[u8], rounds: usize) -> String {
         ];
         hash = sha(&parts);
     }
-    text(&hash)
+    encode(&hash)
 }
 
 fn sha(parts: &[&[u8]]) -> [u8; 32] {
@@ -77,13 +76,13 @@ fn sha(parts: &[&[u8]]) -> [u8; 32] {
     hash
 }
 
-/// `length` bytes of the hash, over and over.
+/// Repeats the hash to fill `length` bytes.
 fn repeat(hash: &[u8; 32], length: usize) -> Vec<u8> {
     hash.iter().copied().cycle().take(length).collect()
 }
 
-/// Its 43 characters: three bytes are four of them, in an order of their own.
-fn text(hash: &[u8; 32]) -> String {
+/// Encodes the digest as 43 characters, four for every three bytes, in the algorithm's permuted order.
+fn encode(hash: &[u8; 32]) -> String {
     let mut text = String::with_capacity(43);
     let mut write = |[high, middle, low]: [u8; 3], characters: usize| {
         let mut bits = u32::from(high) << 16 | u32::from(middle) << 8 | u32::from(low);
@@ -107,20 +106,20 @@ mod tests {
 
     /// Accepted by MySQL 9.7.
     #[test]
-    fn the_server_would_store_the_same() {
+    fn hash_matches_the_servers_format() {
         let known = "$A$005$abcdefghijklmnopqrst5RskoKqVY1Iq1j5.WKO7YC3tqZHlpo6oZZEDh2Gk7E0";
         assert_eq!(with_salt(b"abc", b"abcdefghijklmnopqrst"), known);
     }
 
     #[test]
-    fn a_password_is_known_by_what_the_server_stores() {
+    fn stored_hash_verifies_only_its_password() {
         let known = b"$A$005$abcdefghijklmnopqrst5RskoKqVY1Iq1j5.WKO7YC3tqZHlpo6oZZEDh2Gk7E0";
-        assert!(fits(known, "abc") && !fits(known, "abd") && !fits(&known[..40], "abc") && !fits(b"", ""));
+        assert!(verify(known, "abc") && !verify(known, "abd") && !verify(&known[..40], "abc") && !verify(b"", ""));
     }
 
     #[test]
     fn salts_differ_and_need_no_quoting() {
-        let (one, other) = (stored("it's"), stored("it's"));
+        let (one, other) = (generate("it's"), generate("it's"));
         assert!(one != other && one.len() == 70);
         assert!(one.chars().all(|c| c == '$' || ALPHABET.contains(&(c as u8))));
     }

@@ -8,45 +8,44 @@ use regent_core::Position;
 use super::state::{State, gtids};
 use super::{Mysql, accounts, by_position, xa};
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::session::{Call, Lease, Session, SqlError, literal, seconds};
+use crate::mysql_family::session::{Call, Session, SessionGuard, SqlError, literal, seconds};
 use crate::types::{Demoted, SyncRule};
 
 /// How long a fence waits for the control connection before it opens one of its own.
-const CONTROL_PATIENCE: Duration = Duration::from_millis(100);
+const CONTROL_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Kept back of a deadline for the answer to come home.
-const RESERVE: Duration = Duration::from_millis(300);
+/// Time reserved for the reply to arrive.
+const TIME_RESERVE: Duration = Duration::from_millis(300);
 
-/// Longest wait for the accounts of other members, which a backup's lock may hold up.
-const ACCOUNTS: Duration = Duration::from_secs(1);
+/// For creating the other members' accounts, which a backup's lock may block.
+const ACCOUNTS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often an applier that must end is looked for.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// A connection for a fence: the kept one, or one of its own.
+/// The connection for a fence: the control connection, or a new one if that is busy.
 enum FenceSession<'a> {
-    Kept(Lease<'a>),
-    Own(Box<Session>),
+    Control(SessionGuard<'a>),
+    Dedicated(Box<Session>),
 }
 
-/// Ends an applier that stands in the middle of a transaction whose rest will never come.
+/// Kills an applier that waits for the rest of a transaction that will never arrive.
 ///
-/// A primary that dies while it sends leaves such a transaction in the relay log. STOP REPLICA would wait a minute for its rest
-/// (`SLAVE_WAIT_GROUP_DONE` in the server's source), and so does an applier that gets both: it must have ended by the KILL before
-/// STOP REPLICA comes. The part is rolled back, as a restart would do; nobody acknowledged it.
-pub(super) async fn end_torn_group(session: &mut Session, call: &Call) -> Result<(), EngineError> {
-    let applier = "SELECT t.PROCESSLIST_ID AS applier, c.PROCESSING_TRANSACTION AS torn \
+/// A primary that dies while sending leaves a partial transaction in the relay log. STOP REPLICA would wait a minute for the rest
+/// (`SLAVE_WAIT_GROUP_DONE` in the server's source). So does an applier that gets both commands, so the KILL must end it first.
+/// The partial transaction was never acknowledged, and is rolled back as in a restart.
+pub(super) async fn abort_partial_trx(session: &mut Session, call: &Call) -> Result<(), EngineError> {
+    let query = "SELECT t.PROCESSLIST_ID AS applier, c.PROCESSING_TRANSACTION AS torn \
          FROM performance_schema.replication_applier_status_by_coordinator c \
          JOIN performance_schema.threads t ON t.THREAD_ID = c.THREAD_ID WHERE c.CHANNEL_NAME = ''";
-    let row = session.row(call, applier).await?.unwrap_or_default();
+    let row = session.row(call, query).await?.unwrap_or_default();
     let (Some(id), false) = (row.number("applier"), row.text("torn").is_empty()) else { return Ok(()) };
     tracing::info!(transaction = row.text("torn"), "rolled back a partly received transaction");
     session.run(call, &format!("KILL {id}")).await?;
-    while session.row(call, applier).await?.is_some_and(|row| row.number("applier") == Some(id)) {
-        if call.left() < RESERVE {
+    while session.row(call, query).await?.is_some_and(|row| row.number("applier") == Some(id)) {
+        if call.remaining() < TIME_RESERVE {
             return Err(call.error(Fault::Timeout, "the applier of a partly received transaction did not stop"));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -55,40 +54,40 @@ impl Mysql {
     /// See [`crate::traits::Replication::promote`].
     ///
     /// ```text
-    ///   stop receiving ─► all applied ─► stop applying ─► wait for replicas ON ─► writes ON ─► clients in ─► unlogged write
+    ///   stop receiving ─► all applied ─► stop applying ─► semi-sync ON ─► writes ON ─► admit clients ─► unlogged write
     /// ```
     pub(super) async fn become_writable(&self, rule: &SyncRule, call: &Call) -> Result<(), EngineError> {
         let mut session = self.control(call).await?;
         let mut state = State::read_stopped(&mut session, call).await?;
         if state.is_by_position() {
-            if let Some(why) = state.unfit() {
-                return Err(call.error(Fault::Refused, why));
+            if let Some(reason) = state.unfit_reason() {
+                return Err(call.error(Fault::Refused, reason));
             }
-            // Whoever is appointed has applied all that it received.
-            by_position::settle(&mut session, call).await?;
+            // A member that was selected for promotion has applied everything it received.
+            by_position::convert_to_gtids(&mut session, call).await?;
             state.channel = None;
         }
         if state.channel.is_some() {
             self.drain(&mut state, &mut session, call).await?;
-            end_torn_group(&mut session, call).await?;
+            abort_partial_trx(&mut session, call).await?;
         }
-        // One round trip; a batch ends at its first failure, so writes never open before the wait is in force.
+        // One round trip. A batch ends at its first failure, so writes are never enabled before the sync rule is in force.
         let stop = if state.channel.is_some() { "STOP REPLICA; " } else { "" };
         let sql = format!(
             "{stop}SET GLOBAL rpl_semi_sync_replica_enabled = OFF; {}; SET GLOBAL read_only = OFF; SET GLOBAL offline_mode = OFF; {}; \
              SELECT @@GLOBAL.read_only + @@GLOBAL.super_read_only + @@GLOBAL.offline_mode AS closed",
             rule_sql(rule),
-            xa::open_door(&self.config)
+            xa::admit_sql(&self.config)
         );
         let rows = session.rows(call, &sql).await?;
         if rows.last().and_then(|row| row.number("closed")) != Some(0) {
             return Err(call.error(Fault::Server, "the server still blocks writes after they were enabled"));
         }
-        self.channel_left.store(state.channel.is_some(), Ordering::Relaxed);
+        self.stale_channel.store(state.channel.is_some(), Ordering::Relaxed);
         let mut unlogged = self.unlogged.lock(call).await?;
         unlogged.run(call, accounts::PROBE).await?;
-        // The server serves. Whoever lacks an account is let in later, by `include`, and what keeps it out is told there.
-        if let Err(error) = self.create_missing_accounts(rule, &mut unlogged, &call.within(ACCOUNTS)).await {
+        // The promotion has succeeded. `include` later creates any missing account, and reports its own errors.
+        if let Err(error) = self.create_missing_accounts(rule, &mut unlogged, &call.within(ACCOUNTS_TIMEOUT)).await {
             tracing::warn!(%error, "accounts of other members are still missing");
         }
         Ok(())
@@ -97,14 +96,14 @@ impl Mysql {
     /// Waits until everything that was received completely is applied. The applier does not run after a restart of the server.
     async fn drain(&self, state: &mut State, session: &mut Session, call: &Call) -> Result<(), EngineError> {
         let Some(channel) = &state.channel else { return Ok(()) };
-        if channel.drained(&state.executed) {
+        if channel.is_drained(&state.executed) {
             return Ok(());
         }
-        if let Some(reason) = state.unfit() {
+        if let Some(reason) = state.unfit_reason() {
             return Err(call.error(Fault::Refused, reason));
         }
         let received = literal(&channel.received.to_string());
-        let wait = seconds(call.left().saturating_sub(RESERVE));
+        let wait = seconds(call.remaining().saturating_sub(TIME_RESERVE));
         let start = if channel.applier_on { "" } else { "START REPLICA SQL_THREAD; " };
         let sql = format!("{start}SELECT WAIT_FOR_EXECUTED_GTID_SET({received}, {wait}) AS late");
         match session.row(call, &sql).await?.and_then(|row| row.number("late")) {
@@ -113,8 +112,8 @@ impl Mysql {
         }
     }
 
-    /// Members that were added after this server was copied have no account here, and an account cannot be made on a
-    /// read-only server. A locked account stays locked: only `include` lifts an exclusion.
+    /// Members that joined after this server was cloned have no account here, because a read-only server cannot create one. A
+    /// locked account stays locked: only `include` lifts an exclusion.
     async fn create_missing_accounts(&self, rule: &SyncRule, unlogged: &mut Session, call: &Call) -> Result<(), EngineError> {
         let mut wanted = self.members.lock().map(|members| members.clone()).unwrap_or_default();
         wanted.extend(rule.others.iter().copied());
@@ -124,7 +123,7 @@ impl Mysql {
         for member in wanted {
             let name = crate::config::replication_account(member);
             if !names.iter().any(|row| row.text("name") == name) {
-                unlogged.run(call, &accounts::replication(member, &self.config.replication_password).join("; ")).await?;
+                unlogged.run(call, &accounts::member_sql(member, &self.config.replication_password).join("; ")).await?;
             }
         }
         Ok(())
@@ -133,10 +132,10 @@ impl Mysql {
     /// See [`crate::traits::Replication::demote`]. `offline_mode` is of no use here: it would end the streams of replicas.
     pub(super) async fn stop_writes(&self, call: &Call) -> Result<Demoted, EngineError> {
         let mut session = self.control(call).await?;
-        let wait = call.left().saturating_sub(RESERVE).as_secs().max(1);
+        let wait = call.remaining().saturating_sub(TIME_RESERVE).as_secs().max(1);
         let read_only = format!("SET SESSION lock_wait_timeout = {wait}; SET GLOBAL super_read_only = ON");
         if let Err(failed) = session.run(call, &read_only).await {
-            return Err(self.name_the_blocker(failed, &mut session, call).await);
+            return Err(self.abort_demotion(failed, &mut session, call).await);
         }
         xa::end_clients(&mut session, call, &self.config).await?;
         let sql =
@@ -148,8 +147,8 @@ impl Mysql {
         Ok(Demoted::Fenced(Position::Mysql(gtids(row.text("executed"), call)?)))
     }
 
-    /// A refusal must leave writes open, and says who stood in the way.
-    async fn name_the_blocker(&self, failed: SqlError, session: &mut Session, call: &Call) -> EngineError {
+    /// Enables writes again after a lock timeout, and returns a refusal that names the blocking sessions.
+    async fn abort_demotion(&self, failed: SqlError, session: &mut Session, call: &Call) -> EngineError {
         if failed.number != 1205 {
             return failed.into();
         }
@@ -159,8 +158,8 @@ impl Mysql {
              FROM performance_schema.processlist p LEFT JOIN information_schema.innodb_trx t ON t.trx_mysql_thread_id = p.ID \
              WHERE p.ID <> CONNECTION_ID() AND p.USER NOT IN ('system user', 'event_scheduler') \
              AND p.COMMAND NOT LIKE 'Binlog Dump%' AND (t.trx_id IS NOT NULL OR p.COMMAND <> 'Sleep')) AS blockers";
-        // The statement that failed used up the time for waiting; this one waits for nothing.
-        let grace = Call::new(call.doing, Duration::from_secs(1));
+        // The failed statement has used up the deadline. This one waits for no lock.
+        let grace = Call::new(call.action, Duration::from_secs(1));
         match session.row(&grace, sql).await {
             Ok(Some(row)) if !row.flag("closed") => {
                 let blockers =
@@ -172,19 +171,20 @@ impl Mysql {
         }
     }
 
-    /// See [`crate::traits::Replication::soft_fence`]. `offline_mode` first: it needs no lock, and ends clients and the streams that could
-    /// still bring an acknowledgement. A commit that waits then waits for ever: only the kill ends it without committing.
+    /// See [`crate::traits::Replication::soft_fence`]. `offline_mode` comes first: it needs no lock, and ends clients and the
+    /// streams that could still acknowledge. A waiting commit then waits forever. Only killing the server ends it without
+    /// committing.
     pub(super) async fn fence(&self, call: &Call) -> Result<(), EngineError> {
-        let mut session = match self.control.lock(&call.within(CONTROL_PATIENCE)).await {
-            Ok(lease) => FenceSession::Kept(lease),
-            Err(_) => FenceSession::Own(Box::new(self.admin_port.connect(call).await?)),
+        let mut session = match self.control.lock(&call.within(CONTROL_TIMEOUT)).await {
+            Ok(lease) => FenceSession::Control(lease),
+            Err(_) => FenceSession::Dedicated(Box::new(self.admin_port.connect(call).await?)),
         };
         let session = session.get();
         let state = State::read_after("SET GLOBAL offline_mode = ON", session, call).await?;
         if state.super_read_only {
             return Ok(());
         }
-        if state.waiting {
+        if state.commits_waiting {
             return Err(call.error(Fault::Refused, "commits wait for replicas; kill the server"));
         }
         let row = session
@@ -202,7 +202,7 @@ impl Mysql {
     }
 }
 
-/// The statements that put `rule` in force. The count comes before the switch, so that no commit is taken for less.
+/// The statements that enforce `rule`. The count is set before semi-sync is enabled, so no commit waits for too few replicas.
 pub(super) fn rule_sql(rule: &SyncRule) -> String {
     match rule.required_acks {
         0 => "SET GLOBAL rpl_semi_sync_source_enabled = OFF".to_owned(),
@@ -212,13 +212,11 @@ pub(super) fn rule_sql(rule: &SyncRule) -> String {
     }
 }
 
-// === impl FenceSession ===
-
 impl FenceSession<'_> {
     fn get(&mut self) -> &mut Session {
         match self {
-            Self::Kept(lease) => lease,
-            Self::Own(session) => session,
+            Self::Control(lease) => lease,
+            Self::Dedicated(session) => session,
         }
     }
 }

@@ -1,20 +1,20 @@
 //! Creates a data directory, either empty or as a clone of a donor.
 //!
 //! ```text
-//!   copier: the member's own server, as it is ── CLONE INSTANCE … DATA DIRECTORY ──► <data>.new     donor ──┘
-//!           a scratch server in <data>.scratch (when the own directory is empty or does not start)
+//!   recipient: the member's own server ── CLONE INSTANCE … DATA DIRECTORY ──► <data>.new ◄── donor
+//!              or a scratch server in <data>.scratch, if the data directory is empty or does not start
 //! ```
 //!
-//! The copier (the clone recipient) runs as a job, not as the member's server: only the agent reaches it, it stays read-only, and
-//! its exit does not count as a crash. `CLONE … DATA DIRECTORY` needs no writable server (tested on 9.7), and omits the donor's
-//! `auto.cnf`, so the clone gets its own identity.
+//! The recipient runs as a job, not as the member's server: only the agent reaches it, it stays read-only, and its exit does not
+//! count as a crash. `CLONE … DATA DIRECTORY` needs no writable server (tested on 9.7), and omits the donor's `auto.cnf`, so the
+//! clone gets its own identity.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use regent_core::{EngineKind, MemberId};
-use regent_supervisor::protocol::{Ask, Done, FileContent, Job, Tool};
+use regent_supervisor::protocol::{FileContent, Job, Rpc, RpcReply, Tool};
 use tokio::time::Instant;
 
 use super::donor_relay::DonorRelay;
@@ -28,55 +28,55 @@ use crate::traits::*;
 use crate::types::Donor;
 use crate::{bootstrap, user_accounts};
 
-const DOING: &str = "make a copy";
+const ACTION: &str = "make a copy";
 
-/// By which the donor is verified; in the run directory while the copier runs.
+/// Verifies the donor. The file is in the run directory while the recipient runs.
 const DONOR_CA: &str = "donor-ca.pem";
 
-/// The tool alone takes about 3 s. A volume that is slow on its first use makes hours of it, and it would begin anew.
-const INITIALISE: Duration = Duration::from_secs(12 * 3600);
+/// Initialization takes about 3 s, but hours on a volume that is slow on first use. A timeout would restart it from scratch.
+const INIT_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 
-/// Recovery after a crash included. After that a scratch server is quicker.
-const OWN_COPIER_START: Duration = Duration::from_secs(600);
+/// For starting the member's own server as recipient, including crash recovery. Beyond this, a scratch server is faster.
+const START_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Small requests to the supervisor.
-pub(super) const SMALL: Duration = Duration::from_secs(30);
+/// For small requests to the supervisor.
+pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// For removing what may be a whole copy.
-pub(super) const REMOVE: Duration = Duration::from_secs(3600);
+/// The directory to remove may hold a complete clone.
+pub(super) const REMOVE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The longest copy: bounds a server that never ends.
-pub(super) const COPY: Duration = Duration::from_secs(30 * 24 * 3600);
+/// For a full copy. It only guards against a server that never exits.
+pub(super) const COPY_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long a copier waits for a donor that serves another clone.
+/// How long a recipient waits for a donor that serves another clone.
 const DONOR_WAIT: Duration = Duration::from_secs(60);
 const DONOR_RETRY: Duration = Duration::from_secs(1);
 /// The donor's `ER_CLONE_TOO_MANY_CONCURRENT_CLONES`. The recipient reports that number only in the text of its own error.
 const DONOR_BUSY: &str = " 3634 :";
 
-/// Room beside the donor's data: redo log, undo growth.
+/// Disk space for the redo log and undo growth.
 const SPARE_BYTES: u64 = 256 << 20;
 
 impl Mysql {
     /// See [`crate::traits::Lifecycle::initialise`].
     pub(super) async fn initialise_data(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError> {
-        let doing = "initialise";
+        let action = "initialise";
         bootstrap::begin(host).await?;
-        let owner = user_accounts::owners_password(&self.config);
-        let accounts = accounts::first_start(&self.config, members, &owner);
-        self.initialise_directory(host, doing, &self.config.data_dir.clone(), accounts).await?;
-        external_files::place(host, &self.config, doing).await?;
+        let owner = user_accounts::owner_password(&self.config);
+        let accounts = accounts::bootstrap_sql(&self.config, members, &owner);
+        self.initialise_directory(host, action, &self.config.data_dir.clone(), accounts).await?;
+        external_files::relocate(host, &self.config, action).await?;
         let found = bootstrap::find(host, &self.config).await?;
-        if found.is_work() {
-            bootstrap::run_scripts(host, &found, self.scripts(&owner)).await?;
+        if found.needs_server() {
+            bootstrap::run_scripts(host, &found, self.script_context(&owner)).await?;
         }
         bootstrap::end(host).await
     }
 
-    fn scripts(&self, owner: &Secret) -> bootstrap::Scripts {
-        let alone = [
+    fn script_context(&self, owner: &Secret) -> bootstrap::ScriptContext {
+        let options = [
             "default-time-zone=SYSTEM",
             "skip-networking=ON",
             "skip-log-bin",
@@ -84,36 +84,36 @@ impl Mysql {
             "read-only=OFF",
             "offline-mode=OFF",
         ];
-        bootstrap::family_scripts(&self.config, "mysql", &self.run_file("mysql.sock"), self.start(), &alone, owner)
+        bootstrap::mysql_family_context(&self.config, "mysql", &self.run_file("mysql.sock"), self.start(), &options, owner)
     }
 
     pub(super) async fn initialise_directory(
         &self,
         host: &dyn Host,
-        doing: &'static str,
+        action: &'static str,
         data: &Path,
         accounts: String,
     ) -> Result<(), EngineError> {
         let init_file = self.run_file("init.sql");
         let args = settings::initialise_arguments(&self.config, &data.to_string_lossy(), &init_file.to_string_lossy());
-        let job = self.mysqld(args, vec![FileContent { path: init_file, text: accounts }], INITIALISE);
-        match host.ask(Ask::Run(job), INITIALISE + SMALL).await? {
-            Done::JobDone { code: 0, .. } => Ok(()),
-            Done::JobDone { code, tail } => {
-                Err(EngineError::new(doing, tool_fault(&tail), format!("mysqld exited with {code}: {tail}")))
+        let job = self.mysqld_job(args, vec![FileContent { path: init_file, text: accounts }], INIT_TIMEOUT);
+        match host.ask(Rpc::Run(job), INIT_TIMEOUT + SHORT_TIMEOUT).await? {
+            RpcReply::JobDone { code: 0, .. } => Ok(()),
+            RpcReply::JobDone { code, tail } => {
+                Err(EngineError::new(action, tool_fault(&tail), format!("mysqld exited with {code}: {tail}")))
             }
-            other => Err(EngineError::new(doing, Fault::Tool, format!("unexpected reply {other:?}"))),
+            other => Err(EngineError::new(action, Fault::Tool, format!("unexpected reply {other:?}"))),
         }
     }
 
-    pub(super) fn mysqld(&self, args: Vec<String>, secrets: Vec<FileContent>, limit: Duration) -> Job {
-        let timeout_ms = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
+    pub(super) fn mysqld_job(&self, args: Vec<String>, secrets: Vec<FileContent>, timeout: Duration) -> Job {
+        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         Job::Tool { tool: Tool::Mysqld, args, env: Vec::new(), secrets, stdout: None, stdin: None, timeout_ms }
     }
 
     /// See [`crate::traits::Reclone::reclone`].
-    pub(super) async fn take_copy(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
-        let DirectoryState { empty, complete, free } = inspect(host).await?;
+    pub(super) async fn clone_donor(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
+        let DirectoryState { empty, complete, free_bytes: free } = inspect(host).await?;
         if complete {
             return Ok(());
         }
@@ -121,119 +121,120 @@ impl Mysql {
             && free < bytes.saturating_add(bytes / 20).saturating_add(SPARE_BYTES)
         {
             let detail = format!("the copy needs {} MiB and {} MiB are free", bytes >> 20, free >> 20);
-            return Err(EngineError::new(DOING, Fault::DiskFull, detail));
+            return Err(EngineError::new(ACTION, Fault::DiskFull, detail));
         }
-        external_files::look(host, &self.config, DOING).await?;
-        host.ask(Ask::Run(Job::RemoveNew), REMOVE).await?;
-        self.copy_beside(host, donor, empty).await?;
-        external_files::place(host, &self.config, DOING).await
+        external_files::check_dirs(host, &self.config, ACTION).await?;
+        host.ask(Rpc::Run(Job::RemoveNew), REMOVE_TIMEOUT).await?;
+        self.clone_to_new(host, donor, empty).await?;
+        external_files::relocate(host, &self.config, ACTION).await
     }
 
-    async fn copy_beside(&self, host: &dyn Host, donor: &Donor, empty: bool) -> Result<(), EngineError> {
-        // With files elsewhere the own server is left as it is: until the swap it must be able to go back to them.
-        if !empty && external_files::homes(&self.config).is_empty() {
+    async fn clone_to_new(&self, host: &dyn Host, donor: &Donor, empty: bool) -> Result<(), EngineError> {
+        // A server with files outside the data directory is not used, because it must be able to return to them until the swap.
+        if !empty && external_files::external_dirs(&self.config).is_empty() {
             host.progress(0.0, "starting the local server as clone recipient");
-            match self.copy_with(host, donor, &self.config.data_dir.clone(), OWN_COPIER_START).await {
-                // A server that never came up: its directory is broken, or its accounts are not ours.
-                Err(CopyError::NoCopier(error)) => {
+            match self.clone_with(host, donor, &self.config.data_dir.clone(), START_TIMEOUT).await {
+                // The server did not start: its directory is corrupt, or it lacks this cluster's accounts.
+                Err(CloneError::NoRecipient(error)) => {
                     tracing::warn!(%error, "the local server is unusable, creating a temporary one")
                 }
-                Err(CopyError::Copy(error)) => return Err(error),
+                Err(CloneError::Failed(error)) => return Err(error),
                 Ok(()) => return Ok(()),
             }
         }
-        self.copy_with_scratch(host, donor).await
+        self.clone_with_scratch(host, donor).await
     }
 
-    /// The scratch server lives in `<data>.scratch`, and is gone when the copy is made.
-    async fn copy_with_scratch(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
+    /// Uses a scratch server in `<data>.scratch`, which is removed afterwards.
+    async fn clone_with_scratch(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
         host.progress(0.0, "creating a temporary server as clone recipient");
-        host.ask(Ask::Run(Job::RemoveScratch), REMOVE).await?;
-        let scratch = beside(&self.config.data_dir, ".scratch");
-        self.initialise_directory(host, DOING, &scratch, accounts::scratch(&self.config)).await?;
-        let copied = self.copy_with(host, donor, &scratch, COPY).await.map_err(CopyError::into_inner);
-        host.ask(Ask::Run(Job::RemoveScratch), SMALL).await?;
+        host.ask(Rpc::Run(Job::RemoveScratch), REMOVE_TIMEOUT).await?;
+        let scratch = sibling_dir(&self.config.data_dir, ".scratch");
+        self.initialise_directory(host, ACTION, &scratch, accounts::scratch_sql(&self.config)).await?;
+        let copied = self.clone_with(host, donor, &scratch, COPY_TIMEOUT).await.map_err(CloneError::into_inner);
+        host.ask(Rpc::Run(Job::RemoveScratch), SHORT_TIMEOUT).await?;
         copied
     }
 
-    /// Runs a copier on `data` and lets it copy; it has ended when this returns.
-    async fn copy_with(&self, host: &dyn Host, donor: &Donor, data: &Path, start: Duration) -> Result<(), CopyError> {
-        let args = settings::copier_arguments(&self.config, &data.to_string_lossy());
-        let anchors = self.donor_anchors(donor);
-        let secrets = anchors.iter().map(|text| FileContent { path: self.run_file(DONOR_CA), text: text.clone() }).collect();
-        let job = host.ask(Ask::Run(self.mysqld(args, secrets, COPY)), COPY + SMALL);
+    /// Starts a recipient on `data` and runs the clone. The recipient has exited when this returns.
+    async fn clone_with(&self, host: &dyn Host, donor: &Donor, data: &Path, timeout: Duration) -> Result<(), CloneError> {
+        let args = settings::recipient_args(&self.config, &data.to_string_lossy());
+        let ca_pem = self.donor_ca(donor);
+        let secrets = ca_pem.iter().map(|text| FileContent { path: self.run_file(DONOR_CA), text: text.clone() }).collect();
+        let job = host.ask(Rpc::Run(self.mysqld_job(args, secrets, COPY_TIMEOUT)), COPY_TIMEOUT + SHORT_TIMEOUT);
         tokio::pin!(job);
-        let worked = tokio::select! {
-            // It ended before we told it to.
-            ended = &mut job => return Err(CopyError::NoCopier(copier_ended(ended))),
-            worked = self.drive_copier(host, donor, start) => worked,
+        let result = tokio::select! {
+            // The recipient exited unexpectedly.
+            ended = &mut job => return Err(CloneError::NoRecipient(exit_error(ended))),
+            result = self.run_clone(host, donor, timeout) => result,
         };
-        // `SHUTDOWN` was sent; if it did not help, the job is ended.
-        if tokio::time::timeout(SMALL, &mut job).await.is_err() {
-            host.ask(Ask::CancelJob, SMALL).await.map_err(CopyError::Copy)?;
-            let _ = tokio::time::timeout(SMALL, &mut job).await;
+        // `SHUTDOWN` was sent. If the server is still running, the job is cancelled.
+        if tokio::time::timeout(SHORT_TIMEOUT, &mut job).await.is_err() {
+            host.ask(Rpc::CancelJob, SHORT_TIMEOUT).await.map_err(CloneError::Failed)?;
+            let _ = tokio::time::timeout(SHORT_TIMEOUT, &mut job).await;
         }
-        worked
+        result
     }
 
-    /// By which the copier verifies whom it speaks to.
-    fn donor_anchors(&self, donor: &Donor) -> Option<String> {
-        let wire = &self.config.wire;
-        wire.anchors(if wire.trust(donor.member).is_carried() { self.config.member } else { donor.member })
+    /// The CA certificates with which the recipient verifies its peer.
+    fn donor_ca(&self, donor: &Donor) -> Option<String> {
+        let tls = &self.config.wire;
+        tls.anchors(if tls.trust(donor.member).needs_tunnel() { self.config.member } else { donor.member })
     }
 
-    async fn drive_copier(&self, host: &dyn Host, donor: &Donor, start: Duration) -> Result<(), CopyError> {
-        let mut session = self.copier_is_up(host, start).await.map_err(CopyError::NoCopier)?;
+    async fn run_clone(&self, host: &dyn Host, donor: &Donor, timeout: Duration) -> Result<(), CloneError> {
+        let mut session = self.await_recipient(host, timeout).await.map_err(CloneError::NoRecipient)?;
         let copied = tokio::select! {
             copied = self.clone_from(&mut session, donor) => copied,
-            stalled = self.watch_copy(host, donor) => Err(stalled),
+            stalled = self.monitor_clone(host, donor) => Err(stalled),
         };
-        self.end_copier(host).await;
-        copied.map_err(CopyError::Copy)
+        self.stop_recipient(host).await;
+        copied.map_err(CloneError::Failed)
     }
 
-    /// Waits until a server that runs as a job lets the agent in.
-    pub(super) async fn copier_is_up(&self, host: &dyn Host, start: Duration) -> Result<Session, EngineError> {
-        let until = Instant::now() + start;
+    /// Waits until a server that runs as a job accepts the agent's login.
+    pub(super) async fn await_recipient(&self, host: &dyn Host, timeout: Duration) -> Result<Session, EngineError> {
+        let until = Instant::now() + timeout;
         loop {
-            match self.admin_port.connect(&Call::new(DOING, SMALL)).await {
+            match self.admin_port.connect(&Call::new(ACTION, SHORT_TIMEOUT)).await {
                 Ok(session) => return Ok(session),
                 Err(failed) if Instant::now() > until || failed.fault() == Fault::Denied => {
-                    let _ = host.ask(Ask::CancelJob, SMALL).await;
+                    let _ = host.ask(Rpc::CancelJob, SHORT_TIMEOUT).await;
                     return Err(failed.error);
                 }
-                Err(_) => tokio::time::sleep(LOOK_AGAIN / 4).await,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL / 4).await,
             }
         }
     }
 
-    pub(super) async fn end_copier(&self, host: &dyn Host) {
-        // A clone that stalled may hold its session for long: a new one.
-        let call = Call::new(DOING, SMALL);
-        let ended = match self.admin_port.connect(&call).await {
+    pub(super) async fn stop_recipient(&self, host: &dyn Host) {
+        // Uses a new session, because a stalled clone may block its own for a long time.
+        let call = Call::new(ACTION, SHORT_TIMEOUT);
+        let result = match self.admin_port.connect(&call).await {
             Ok(mut session) => session.run(&call, "SHUTDOWN").await,
             Err(failed) => Err(failed),
         };
-        if let Err(failed) = ended {
+        if let Err(failed) = result {
             tracing::warn!(error = %failed, "the clone recipient did not accept SHUTDOWN, ending its job");
-            let _ = host.ask(Ask::CancelJob, SMALL).await;
+            let _ = host.ask(Rpc::CancelJob, SHORT_TIMEOUT).await;
         }
     }
 
     async fn clone_from(&self, session: &mut Session, donor: &Donor) -> Result<(), EngineError> {
-        let call = Call::new(DOING, COPY);
-        let target = beside(&self.config.data_dir, ".new");
-        let no_way =
+        let call = Call::new(ACTION, COPY_TIMEOUT);
+        let target = sibling_dir(&self.config.data_dir, ".new");
+        let relay_error =
             |error: io::Error| call.error(Fault::Server, format!("relay the clone recipient to {}: {error}", donor.host));
-        let carried = self.config.wire.carry(EngineKind::Mysql, donor.member, (&donor.host, donor.port)).map_err(no_way)?;
-        let relay = match carried {
+        let tls_port =
+            self.config.wire.forward(EngineKind::Mysql, donor.member, (&donor.host, donor.port)).map_err(relay_error)?;
+        let relay = match tls_port {
             Some(_) => None,
-            None => DonorRelay::where_needed(&donor.host, donor.port).await.map_err(no_way)?,
+            None => DonorRelay::start_if_needed(&donor.host, donor.port).await.map_err(relay_error)?,
         };
-        let near = carried.or_else(|| relay.as_ref().map(DonorRelay::port));
-        let (host, port) = near.map_or((donor.host.as_str(), donor.port), |port| ("127.0.0.1", port));
-        // With a CA the copier verifies the donor's certificate, or that of the agent, which verifies the donor.
-        let ca = self.donor_anchors(donor).map(|_| self.run_file(DONOR_CA).display().to_string());
+        let local_port = tls_port.or_else(|| relay.as_ref().map(DonorRelay::port));
+        let (host, port) = local_port.map_or((donor.host.as_str(), donor.port), |port| ("127.0.0.1", port));
+        // With a CA, the recipient verifies the donor's certificate, or that of the agent, which verifies the donor.
+        let ca = self.donor_ca(donor).map(|_| self.run_file(DONOR_CA).display().to_string());
         let sql = format!(
             "SET GLOBAL clone_ssl_ca = {}; SET GLOBAL clone_valid_donor_list = {}; CLONE INSTANCE FROM '{}'@{}:{} IDENTIFIED BY {} DATA DIRECTORY = {} REQUIRE SSL",
             literal(&ca.unwrap_or_default()),
@@ -245,15 +246,15 @@ impl Mysql {
             literal(&target.to_string_lossy()),
         );
         clone_when_free(session, &call, &sql).await.map_err(|failed| {
-            // 3862 carries the donor's words.
-            let refused = ["Access denied", "offline mode", "locked"].iter().any(|words| failed.error.detail.contains(words));
+            // Error 3862 quotes the donor's message.
+            let refused = ["Access denied", "offline mode", "locked"].iter().any(|text| failed.error.detail.contains(text));
             let fault = if refused { Fault::Refused } else { failed.error.fault };
             EngineError { fault, ..failed.error }
         })
     }
 }
 
-/// A donor serves one clone at a time, and the replicas of a new cluster ask at once. Waiting is cheaper than a new copier.
+/// A donor serves one clone at a time, and the replicas of a new cluster all ask at once. Waiting is cheaper than a new recipient.
 async fn clone_when_free(session: &mut Session, call: &Call, sql: &str) -> Result<(), SqlError> {
     let until = Instant::now() + DONOR_WAIT;
     loop {
@@ -265,31 +266,28 @@ async fn clone_when_free(session: &mut Session, call: &Call, sql: &str) -> Resul
     }
 }
 
-/// Whether another copier may help.
-enum CopyError {
-    /// The copier never answered.
-    NoCopier(EngineError),
-    /// The copy failed.
-    Copy(EngineError),
+/// Distinguishes whether another recipient may succeed.
+enum CloneError {
+    /// The recipient never responded.
+    NoRecipient(EngineError),
+    Failed(EngineError),
 }
 
-// === impl CopyError ===
-
-impl CopyError {
+impl CloneError {
     fn into_inner(self) -> EngineError {
         match self {
-            Self::NoCopier(error) | Self::Copy(error) => error,
+            Self::NoRecipient(error) | Self::Failed(error) => error,
         }
     }
 }
 
-pub(super) fn copier_ended(ended: Result<Done, EngineError>) -> EngineError {
-    match ended {
+pub(super) fn exit_error(result: Result<RpcReply, EngineError>) -> EngineError {
+    match result {
         Err(error) => error,
-        Ok(Done::JobDone { code, tail }) => {
-            EngineError::new(DOING, tool_fault(&tail), format!("mysqld exited with {code}: {tail}"))
+        Ok(RpcReply::JobDone { code, tail }) => {
+            EngineError::new(ACTION, tool_fault(&tail), format!("mysqld exited with {code}: {tail}"))
         }
-        Ok(other) => EngineError::new(DOING, Fault::Tool, format!("unexpected reply {other:?}")),
+        Ok(other) => EngineError::new(ACTION, Fault::Tool, format!("unexpected reply {other:?}")),
     }
 }
 
@@ -298,25 +296,23 @@ fn tool_fault(tail: &str) -> Fault {
 }
 
 /// `<data>.new` and the like.
-pub(super) fn beside(data: &Path, suffix: &str) -> PathBuf {
+pub(super) fn sibling_dir(data: &Path, suffix: &str) -> PathBuf {
     let mut name = data.as_os_str().to_owned();
     name.push(suffix);
     PathBuf::from(name)
 }
 
-/// What lies there.
 struct DirectoryState {
     empty: bool,
-    /// A complete copy, whose swap was interrupted when the old data were gone.
+    /// The clone is complete, but its swap was interrupted after the old data were removed.
     complete: bool,
-    /// Bytes.
-    free: u64,
+    free_bytes: u64,
 }
 
 async fn inspect(host: &dyn Host) -> Result<DirectoryState, EngineError> {
-    match host.ask(Ask::Run(Job::Inspect), SMALL).await? {
-        Done::Inspected { empty, free_bytes, has_new, .. } => {
-            Ok(DirectoryState { empty, complete: has_new && empty, free: free_bytes })
+    match host.ask(Rpc::Run(Job::Inspect), SHORT_TIMEOUT).await? {
+        RpcReply::Inspected { empty, free_bytes, has_new, .. } => {
+            Ok(DirectoryState { empty, complete: has_new && empty, free_bytes })
         }
         other => Err(EngineError::new("inspect the data directory", Fault::Tool, format!("unexpected reply {other:?}"))),
     }

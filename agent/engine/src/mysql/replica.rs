@@ -1,12 +1,12 @@
 //! Starts replication, and stops it for a failover.
 //!
-//! Relay logs hold acknowledged transactions that are not applied yet. A change of source deletes them when both threads
-//! stand still, so the applier runs whenever the source is changed.
+//! Relay logs hold acknowledged transactions that are not applied yet. Changing the source deletes them if both replication
+//! threads are stopped, so the applier runs whenever the source is changed.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use regent_core::message::Unfit;
+use regent_core::message::Ineligible;
 use regent_core::position::GtidSet;
 use regent_core::{EngineKind, Position};
 use tokio_util::sync::CancellationToken;
@@ -15,34 +15,34 @@ use super::state::{Channel, State, gtids};
 use super::{Mysql, binlog_position, by_position};
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::session::{APPLY, Call, Session, Target, literal, seconds};
+use crate::mysql_family::session::{APPLY_TIMEOUT, Call, Session, Target, literal, seconds};
 use crate::mysql_family::tls;
-use crate::types::{Held, Upstream};
+use crate::types::{FrozenState, Upstream};
 
-/// Left for stopping and reading, after waiting for a position.
-pub(super) const RESERVE: Duration = Duration::from_millis(300);
+/// Time reserved for stopping the receiver and reading the state, after waiting for a position.
+pub(super) const TIME_RESERVE: Duration = Duration::from_millis(300);
 
 /// The receiver retries by itself only every second; a new primary opens within milliseconds.
-const NUDGE: Duration = Duration::from_millis(15);
+const RETRY_DELAY: Duration = Duration::from_millis(15);
 
-/// How long `follow` stays to see the receiver connected.
-pub(super) const ATTACH: Duration = Duration::from_secs(3);
+/// How long `follow` waits for the receiver to connect.
+pub(super) const ATTACH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The primary may be dead, and a failover then waits for this query.
-const ASK_PRIMARY: Duration = Duration::from_secs(2);
+const PRIMARY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// In a replica a semi-sync source blocks the applier.
+/// On a replica, source-side semi-sync would block the applier.
 const SOURCE_OFF: &str = "SET GLOBAL rpl_semi_sync_source_enabled = OFF";
 
 impl Mysql {
-    /// See [`crate::traits::Replication::freeze`]. Durable by itself: the server starts with `skip_replica_start`.
-    pub(super) async fn stop_receiving(&self, reach: Option<&Position>, call: &Call) -> Result<Held, EngineError> {
+    /// See [`crate::traits::Replication::freeze`]. It survives a restart, because the server starts with `skip_replica_start`.
+    pub(super) async fn stop_receiving(&self, reach: Option<&Position>, call: &Call) -> Result<FrozenState, EngineError> {
         let mut session = self.control(call).await?;
         if let Some(Position::Mysql(reach)) = reach
-            && !(binlog_position::is_mentioned(&reach.to_string()) && by_position::wait_for(reach, &mut session, call).await?)
+            && !(binlog_position::has_pseudo_uuid(&reach.to_string()) && by_position::wait_for(reach, &mut session, call).await?)
         {
-            let wait = seconds(call.left().saturating_sub(RESERVE));
-            // The result does not matter: the position that is reported tells.
+            let wait = seconds(call.remaining().saturating_sub(TIME_RESERVE));
+            // The result is ignored, because the returned position shows it.
             let sql = format!("DO WAIT_FOR_EXECUTED_GTID_SET({}, {wait})", literal(&reach.to_string()));
             session.run(call, &sql).await?;
         }
@@ -50,20 +50,21 @@ impl Mysql {
         if state.channel.as_ref().is_some_and(|channel| channel.receiver != "OFF") {
             return Err(call.error(Fault::Server, "the receiver still runs after STOP REPLICA IO_THREAD"));
         }
-        let unfit = match state.unfit().or_else(|| by_position::overshoots(&state, reach?)) {
-            Some(reason) => Some(Unfit::For(reason)),
-            None if !still_applies(&state, &mut session, call).await? => None,
-            None => Some(State::read(&mut session, call).await?.applier_stopped().map_or(Unfit::Applies, Unfit::For)),
+        let unfit = match state.unfit_reason().or_else(|| by_position::ahead_of_source(&state, reach?)) {
+            Some(reason) => Some(Ineligible::For(reason)),
+            None if !is_applying(&state, &mut session, call).await? => None,
+            None => Some(State::read(&mut session, call).await?.applier_failure().map_or(Ineligible::Applies, Ineligible::For)),
         };
-        Ok(Held { position: Position::Mysql(state.held()), origin: state.uuid.clone(), unfit })
+        Ok(FrozenState { position: Position::Mysql(state.all_gtids()), origin: state.uuid.clone(), unfit })
     }
 
-    /// See [`crate::traits::Lifecycle::recover`]. The applier does not run after a restart, and nobody can be promoted before it is done.
+    /// See [`crate::traits::Lifecycle::recover`]. The applier does not run after a restart, and must finish before a promotion.
     pub(super) async fn apply_received(&self, call: &Call) -> Result<(), EngineError> {
         let mut session = self.control(call).await?;
         let state = State::read(&mut session, call).await?;
-        let waits = state.channel.as_ref().is_some_and(|channel| !channel.applier_on && !channel.drained(&state.executed));
-        if waits && let Err(failed) = session.run(call, "START REPLICA SQL_THREAD").await {
+        let has_backlog =
+            state.channel.as_ref().is_some_and(|channel| !channel.applier_on && !channel.is_drained(&state.executed));
+        if has_backlog && let Err(failed) = session.run(call, "START REPLICA SQL_THREAD").await {
             tracing::warn!(error = %failed, "the relay log is not fully applied yet");
         }
         Ok(())
@@ -74,81 +75,81 @@ impl Mysql {
         if let Ok(mut members) = self.members.lock() {
             members.clone_from(&upstream.members.iter().copied().collect());
         }
-        self.config.wire.follows(upstream.member);
+        self.config.wire.set_source(upstream.member);
         let mut session = self.control(call).await?;
         let mut state = State::read(&mut session, call).await?;
         if state.sync_relay_log != upstream.sync_relay_log() {
-            // At once, also for a receiver that runs.
+            // Takes effect immediately, even for a running receiver.
             session.run(call, &format!("SET GLOBAL sync_relay_log = {}", upstream.sync_relay_log())).await?;
         }
-        // The primary itself is where it was.
-        let near = &tls::near(&self.config, EngineKind::Mysql, upstream, call)?;
-        if self.follows_by_position(&mut state, upstream, near, &mut session, call).await? {
+        // `endpoint` may be the agent's TLS relay. `upstream` keeps the primary's real address.
+        let endpoint = &tls::endpoint(&self.config, EngineKind::Mysql, upstream, call)?;
+        if self.try_by_position(&mut state, upstream, endpoint, &mut session, call).await? {
             return Ok(());
         }
-        if self.receives(&state, near) {
-            // What stopped the applier may have passed. What the receiver has acknowledged is left alone: a change of source while the
-            // applier stands discards it.
-            let applies = state.channel.as_ref().is_some_and(|channel| channel.applier_on || channel.diverged());
-            return if applies { Ok(()) } else { Ok(session.run(call, "START REPLICA SQL_THREAD").await?) };
+        if self.is_following(&state, endpoint) {
+            // Retries a stopped applier, because the cause may be gone. Changing the source now would discard acknowledged
+            // transactions.
+            let skip_start = state.channel.as_ref().is_some_and(|channel| channel.applier_on || channel.diverged());
+            return if skip_start { Ok(()) } else { Ok(session.run(call, "START REPLICA SQL_THREAD").await?) };
         }
-        self.see_our_tables(&state, call).await?;
-        // Nothing is changed yet: a primary that does not answer is no reason to end this server.
-        self.compare_histories(&state, upstream, &call.within(ASK_PRIMARY)).await.map_err(|error| match error.fault {
+        self.check_probe_table(&state, call).await?;
+        // Nothing has changed yet, so an unresponsive primary is no reason to kill this server.
+        self.compare_histories(&state, upstream, &call.within(PRIMARY_TIMEOUT)).await.map_err(|error| match error.fault {
             Fault::Timeout => call.error(Fault::Unreachable, error.detail),
             _ => error,
         })?;
-        make_replica(&state, &mut session, call).await?;
-        let drained = state.channel.as_ref().is_none_or(|channel| channel.drained(&state.executed));
+        prepare_replica(&state, &mut session, call).await?;
+        let drained = state.channel.as_ref().is_none_or(|channel| channel.is_drained(&state.executed));
         if state.source_enabled && drained {
-            self.turn_round(near, &mut session, call).await?;
+            self.rejoin_as_replica(endpoint, &mut session, call).await?;
         } else {
             if state.source_enabled {
                 session.run(call, SOURCE_OFF).await?;
             }
-            self.point_at(&state, near, &mut session, call).await?;
+            self.change_source(&state, endpoint, &mut session, call).await?;
         }
-        self.channel_left.store(false, Ordering::Relaxed);
-        self.config.replication_password.give();
-        see_attached(&mut session, &upstream.superseded, ATTACH, call).await
+        self.stale_channel.store(false, Ordering::Relaxed);
+        self.config.replication_password.mark_on_receiver();
+        await_receiver(&mut session, &upstream.superseded, ATTACH_TIMEOUT, call).await
     }
 
-    /// Goes on by file and position where it does so and `upstream` is the server outside: whether it does. For a member it leaves that
-    /// way, and `state` is read anew.
-    async fn follows_by_position(
+    /// Resumes replication by file and position if this server uses it and `upstream` is the external source, and returns whether
+    /// it did. If `upstream` is a member, leaves that mode and refreshes `state`.
+    async fn try_by_position(
         &self,
         state: &mut State,
         upstream: &Upstream,
-        near: &Upstream,
+        endpoint: &Upstream,
         session: &mut Session,
         call: &Call,
     ) -> Result<bool, EngineError> {
         if state.is_by_position() {
-            if upstream.member.is_outside() {
-                return self.go_on_by_position(state, near, session, call).await.map(|()| true);
+            if upstream.member.is_source() {
+                return self.resume_by_position(state, endpoint, session, call).await.map(|()| true);
             }
-            by_position::leave(state, upstream, session, call).await?;
+            by_position::finish(state, upstream, session, call).await?;
             *state = State::read(session, call).await?;
-        } else if upstream.member.is_outside() && by_position::has_lost_its_place(state, upstream) {
-            return Err(call.error(Fault::Diverged, by_position::NO_PLACE));
+        } else if upstream.member.is_source() && by_position::is_position_lost(state, upstream) {
+            return Err(call.error(Fault::Diverged, by_position::NO_POSITION));
         }
         Ok(false)
     }
 
-    /// Regent's own tables are in no history, so only a directory that it initialised or copied has them. A promotion
-    /// verifies itself by them, on this connection: both are open from now on.
-    async fn see_our_tables(&self, state: &State, call: &Call) -> Result<(), EngineError> {
+    /// Regent's tables are not binlogged, so only a directory that it initialised or cloned has them. This also opens the table
+    /// and the connection that a promotion needs for its write probe.
+    async fn check_probe_table(&self, state: &State, call: &Call) -> Result<(), EngineError> {
         match self.unlogged.lock(call).await?.run(call, "SELECT COUNT(*) FROM regent.probe").await {
             Err(failed) if matches!(failed.number, 1049 | 1146) => {
-                let fault = if state.held().count() == 0 { Fault::Diverged } else { Fault::Foreign };
+                let fault = if state.all_gtids().count() == 0 { Fault::Diverged } else { Fault::Foreign };
                 Err(call.error(fault, "the data directory was not created by Regent: it has no table regent.probe"))
             }
             other => Ok(other?),
         }
     }
 
-    /// Whether it receives as `upstream` wants it.
-    fn receives(&self, state: &State, upstream: &Upstream) -> bool {
+    /// Whether the server already replicates as `upstream` specifies.
+    fn is_following(&self, state: &State, upstream: &Upstream) -> bool {
         let Some(channel) = &state.channel else { return false };
         state.super_read_only
             && !state.source_enabled
@@ -163,25 +164,25 @@ impl Mysql {
             && channel.port == u64::from(upstream.port)
             && channel.user == replication_account(self.config.member)
             && channel.heartbeat_ms == heartbeat_ms(upstream)
-            && self.config.replication_password.is_given()
+            && self.config.replication_password.is_on_receiver()
             && channel.source_ca == self.source_ca(upstream)
     }
 
-    /// The file by which the primary is verified, or the agent that does it in the receiver's place: its certificate is, not its name. Empty
-    /// where its member tells none.
+    /// The CA file that verifies the primary, or the agent's relay that verifies it instead. Only the certificate is checked, not
+    /// the host name. Empty if the primary's member reports no certificate.
     fn source_ca(&self, upstream: &Upstream) -> String {
         let trust = self.config.wire.trust(upstream.member);
-        let member = if trust.is_carried() { self.config.member } else { upstream.member };
+        let member = if trust.needs_tunnel() { self.config.member } else { upstream.member };
         let path = crate::replication_tls::anchors_path(&self.config.data_dir, member);
-        if trust.verified || trust.is_carried() { path.display().to_string() } else { String::new() }
+        if trust.verified || trust.needs_tunnel() { path.display().to_string() } else { String::new() }
     }
 
-    /// Ours must be part of the primary's, and the primary must still have what we lack. A position from a report may be
-    /// old, so only a fresh one, asked of the primary itself, condemns.
+    /// The primary must have all local transactions, and must not have purged any that are missing here. A reported position may
+    /// be stale, so only one read directly from the primary proves divergence.
     async fn compare_histories(&self, state: &State, upstream: &Upstream, call: &Call) -> Result<(), EngineError> {
-        let held = state.held();
+        let local = state.all_gtids();
         if let Some(Position::Mysql(primary)) = &upstream.primary_position
-            && primary.contains(&held)
+            && primary.contains(&local)
         {
             return Ok(());
         }
@@ -190,7 +191,7 @@ impl Mysql {
         let sql = "SELECT @@GLOBAL.gtid_executed AS executed, @@GLOBAL.gtid_purged AS purged, @@GLOBAL.server_uuid AS uuid";
         let row = match target.connect(call).await {
             Ok(mut primary) => primary.row(call, sql).await?.unwrap_or_default(),
-            // Closed to clients: it is being promoted.
+            // The primary is in offline mode, because it is still being promoted.
             Err(failed) if failed.number == 3032 => {
                 return Err(call.error(
                     Fault::Refused,
@@ -199,11 +200,11 @@ impl Mysql {
             }
             Err(failed) => return Err(failed.into()),
         };
-        let errant = errant(&held.minus(&gtids(row.text("executed"), call)?), row.text("uuid"));
-        if errant.count() > 0 && (upstream.member.is_outside() || !self.are_harmless(&errant, call).await?) {
+        let errant = errant(&local.minus(&gtids(row.text("executed"), call)?), row.text("uuid"));
+        if errant.count() > 0 && (upstream.member.is_source() || !self.are_harmless(&errant, call).await?) {
             return Err(call.error(Fault::Diverged, format!("the primary lacks {errant}, which this server holds")));
         }
-        let missing = gtids(row.text("purged"), call)?.minus(&held);
+        let missing = gtids(row.text("purged"), call)?.minus(&local);
         if missing.count() > 0 {
             return Err(call.error(Fault::Diverged, format!("the primary has purged {missing}, which this server lacks")));
         }
@@ -217,11 +218,11 @@ impl Mysql {
         }
     }
 
-    /// A former primary with nothing in its relay logs. Semi-sync as a source ends up to a second after it is switched off
-    /// (the server joins a thread that looks once a second), so the receiver starts before, and the applier, which it
-    /// would block, after.
-    async fn turn_round(&self, upstream: &Upstream, session: &mut Session, call: &Call) -> Result<(), EngineError> {
-        let flag = replica_flag(upstream);
+    /// For a former primary with empty relay logs. Disabling source-side semi-sync takes up to a second, because the server joins
+    /// a thread that polls once a second. The receiver therefore starts before that, and the applier, which semi-sync would
+    /// block, after it.
+    async fn rejoin_as_replica(&self, upstream: &Upstream, session: &mut Session, call: &Call) -> Result<(), EngineError> {
+        let flag = semi_sync_sql(upstream);
         let options = self.receiver_options(upstream);
         let sql = format!(
             "STOP REPLICA; {flag}; CHANGE REPLICATION SOURCE TO {options}, SOURCE_AUTO_POSITION = 1; START REPLICA IO_THREAD; \
@@ -231,8 +232,14 @@ impl Mysql {
     }
 
     /// Points the receiver at the new source while the applier runs, and starts both.
-    async fn point_at(&self, state: &State, upstream: &Upstream, session: &mut Session, call: &Call) -> Result<(), EngineError> {
-        let flag = replica_flag(upstream);
+    async fn change_source(
+        &self,
+        state: &State,
+        upstream: &Upstream,
+        session: &mut Session,
+        call: &Call,
+    ) -> Result<(), EngineError> {
+        let flag = semi_sync_sql(upstream);
         let options = self.receiver_options(upstream);
         if state.channel.is_none() {
             let sql = format!("{flag}; CHANGE REPLICATION SOURCE TO {options}, SOURCE_AUTO_POSITION = 1; START REPLICA");
@@ -240,9 +247,9 @@ impl Mysql {
         }
         let start = "STOP REPLICA IO_THREAD; START REPLICA SQL_THREAD";
         if let Err(failed) = session.run(call, start).await {
-            // A copy of a replica carries that replica's channel, but none of its relay logs.
-            let carried = matches!(failed.number, 1871 | 1872 | 13117 | 13118) && state.held() == state.executed;
-            if !carried {
+            // A clone of a replica has that replica's channel, but none of its relay logs.
+            let is_cloned = matches!(failed.number, 1871 | 1872 | 13117 | 13118) && state.all_gtids() == state.executed;
+            if !is_cloned {
                 return Err(failed.into());
             }
             tracing::info!(error = %failed, "replacing the replication channel that was cloned from the donor");
@@ -255,7 +262,7 @@ impl Mysql {
         let channel = state.channel.as_ref().ok_or_else(|| call.error(Fault::Server, "the channel has vanished"))?;
         if !channel.applier_on {
             if self.points_at(channel, upstream) && !channel.diverged() {
-                // It may acknowledge meanwhile.
+                // The receiver can still acknowledge while the applier is stopped.
                 session.run(call, &format!("{flag}; START REPLICA IO_THREAD")).await?;
             }
             let fault = if channel.diverged() { Fault::Diverged } else { Fault::Server };
@@ -265,7 +272,7 @@ impl Mysql {
         Ok(session.run(call, &sql).await?)
     }
 
-    /// The whole list each time: options that are left out would fall back to their defaults on a new host.
+    /// Always lists every option, because omitted ones would revert to their defaults when the host changes.
     pub(super) fn receiver_options(&self, upstream: &Upstream) -> String {
         let heartbeat = heartbeat_ms(upstream);
         format!(
@@ -284,9 +291,9 @@ impl Mysql {
     }
 }
 
-/// Whether a frozen replica cannot take over yet. If locks of clients keep it from applying, their sessions are ended.
-async fn still_applies(state: &State, session: &mut Session, call: &Call) -> Result<bool, EngineError> {
-    let Some(channel) = state.channel.as_ref().filter(|channel| !channel.drained(&state.executed)) else { return Ok(false) };
+/// Whether a frozen replica cannot be promoted yet. Ends client sessions if their locks block the applier.
+async fn is_applying(state: &State, session: &mut Session, call: &Call) -> Result<bool, EngineError> {
+    let Some(channel) = state.channel.as_ref().filter(|channel| !channel.is_drained(&state.executed)) else { return Ok(false) };
     if !channel.applier_on
         && let Err(failed) = session.run(call, "START REPLICA SQL_THREAD").await
     {
@@ -294,9 +301,11 @@ async fn still_applies(state: &State, session: &mut Session, call: &Call) -> Res
         return Ok(true);
     }
     let late = match state.is_by_position() {
-        // It is asked again, and tells its place then.
+        // The freeze is repeated, and then reports the position.
         true => "1".to_owned(),
-        false => format!("WAIT_FOR_EXECUTED_GTID_SET({}, {})", literal(&channel.received.to_string()), APPLY.as_secs_f64()),
+        false => {
+            format!("WAIT_FOR_EXECUTED_GTID_SET({}, {})", literal(&channel.received.to_string()), APPLY_TIMEOUT.as_secs_f64())
+        }
     };
     let sql = format!(
         "SELECT {late} AS late, (SELECT COUNT(*) FROM performance_schema.processlist \
@@ -315,8 +324,8 @@ async fn still_applies(state: &State, session: &mut Session, call: &Call) -> Res
     Ok(true)
 }
 
-/// What comes before a start of the receiver; [`see_attached`] asks for errors since then.
-pub(super) fn replica_flag(upstream: &Upstream) -> &'static str {
+/// Run this before starting the receiver. It also sets `@started`, from which [`await_receiver`] counts errors.
+pub(super) fn semi_sync_sql(upstream: &Upstream) -> &'static str {
     if upstream.acknowledges {
         "SET GLOBAL rpl_semi_sync_replica_enabled = ON, @started = NOW(6)"
     } else {
@@ -324,42 +333,42 @@ pub(super) fn replica_flag(upstream: &Upstream) -> &'static str {
     }
 }
 
-/// The server takes 0.001 s and more; a heartbeat of zero would mean none.
+/// The server's minimum is 0.001 s. Zero would disable heartbeats.
 fn heartbeat_ms(upstream: &Upstream) -> u64 {
     upstream.heartbeat_ms.clamp(10, 2000)
 }
 
-/// What is errant of `missing`: transactions of the primary's own that wait for an acknowledgement are sent before they
-/// are in its `gtid_executed`; those are not. (If the primary really lost some, it refuses the receiver: error 13114.)
+/// The errant part of `missing`. It excludes the primary's own transactions, which are sent before they appear in its
+/// `gtid_executed`. If the primary has really lost some, it refuses the receiver (error 13114).
 fn errant(missing: &GtidSet, primary_uuid: &str) -> GtidSet {
     if primary_uuid.is_empty() { missing.clone() } else { missing.without_server(primary_uuid) }
 }
 
-/// Read-only, and without commits that wait: semi-sync as a source will be switched off, and that releases them.
-async fn make_replica(state: &State, session: &mut Session, call: &Call) -> Result<(), EngineError> {
+/// Makes the server read-only. Fails if commits are waiting, because disabling source-side semi-sync would release them.
+async fn prepare_replica(state: &State, session: &mut Session, call: &Call) -> Result<(), EngineError> {
     if !state.super_read_only {
         session.run(call, "SET GLOBAL super_read_only = ON").await?;
     }
-    if state.source_enabled && State::read(session, call).await?.waiting {
-        // Nobody may hear that they were done.
+    if state.source_enabled && State::read(session, call).await?.commits_waiting {
+        // No client may be told that these commits succeeded.
         return Err(call.error(Fault::Refused, "commits wait for replicas here; the server must be killed, not demoted"));
     }
     Ok(())
 }
 
-/// Waits until the receiver is connected, starting it again when its attempt came too early. An unreachable primary is no error:
-/// the server goes on trying.
+/// Waits until the receiver is connected, and restarts it if its attempt came too early. An unreachable primary is no error,
+/// because the server keeps retrying.
 ///
-/// Only an attempt that has failed is given up. The error of the last one stays in the table while the next is under way; to stop
-/// that one where the primary knows it already would cost a second: the primary's thread that takes acknowledgements looks at
-/// the dead connection for so long before it hears of another (`Ack_receiver` in the server's source).
-pub(super) async fn see_attached(
+/// Only a failed attempt is interrupted. The table keeps the last error during the next attempt, and stopping an attempt that has
+/// reached the primary would cost a second. The primary's acknowledgement thread polls the dead connection that long before it
+/// notices a new one (`Ack_receiver` in the server's source).
+pub(super) async fn await_receiver(
     session: &mut Session,
     superseded: &CancellationToken,
-    patience: Duration,
+    timeout: Duration,
     call: &Call,
 ) -> Result<(), EngineError> {
-    let attach = call.within(patience);
+    let attach = call.within(timeout);
     let sql = "SELECT SERVICE_STATE AS state, LAST_ERROR_MESSAGE AS text, \
          IF(LAST_ERROR_TIMESTAMP >= @started, LAST_ERROR_NUMBER, 0) AS number \
          FROM performance_schema.replication_connection_status WHERE CHANNEL_NAME = ''";
@@ -375,10 +384,10 @@ pub(super) async fn see_attached(
             let fault = if diverged { Fault::Diverged } else { Fault::Server };
             return Err(call.error(fault, format!("the receiver has stopped: {}", row.text("text"))));
         }
-        if attach.left() <= NUDGE || superseded.is_cancelled() {
+        if attach.remaining() <= RETRY_DELAY || superseded.is_cancelled() {
             return Ok(());
         }
-        tokio::time::sleep(if number == 0 { Duration::from_millis(2) } else { NUDGE }).await;
+        tokio::time::sleep(if number == 0 { Duration::from_millis(2) } else { RETRY_DELAY }).await;
         if number != 0 {
             session.run(call, "STOP REPLICA IO_THREAD; SET @started = NOW(6); START REPLICA IO_THREAD").await?;
         }
@@ -393,8 +402,8 @@ mod tests {
     const B: &str = "4f22fa47-71ca-11e1-9e33-c80aa9429562";
 
     #[test]
-    fn what_the_primary_has_sent_and_not_committed_yet_is_not_errant() {
-        let call = Call { doing: "test", until: tokio::time::Instant::now() };
+    fn primarys_own_uncommitted_transactions_are_not_errant() {
+        let call = Call { action: "test", deadline: tokio::time::Instant::now() };
         let missing = gtids(&format!("{A}:7-9:tag:2,{B}:3"), &call).expect("a set");
         assert_eq!(errant(&missing, A).to_string(), format!("{B}:3"));
         assert_eq!(errant(&missing, ""), missing);

@@ -1,99 +1,98 @@
 //! The server's arguments: what high availability needs, what the user may change, and what the user may not.
 //!
 //! ```text
-//!   mysqld  --no-defaults  [ defaults ]  [ the user's ]  [ owned ]  [ persisted by the user, and not owned ]      the last one wins
+//!   mysqld  --no-defaults  [ defaults ]  [ the user's ]  [ managed ]  [ persisted by the user, unless managed ]    the last one wins
 //! ```
 //!
-//! The last part is the supervisor's: the file is in the data directory.
+//! The supervisor adds the last part, because its file is in the data directory.
 
 use regent_core::EngineKind;
-use regent_core::server_settings::{counts, plain_name};
+use regent_core::server_settings::{canonical_name, is_applied};
 use regent_core::settings::Acknowledge;
 
 use crate::config::Config;
 use crate::mysql_family::external_files;
 
-/// A server without the tables of time zones does not start with one by name.
-const NO_ZONES: &str = "--default-time-zone=SYSTEM";
+/// Without time zone tables, the server does not start with a named time zone.
+const SYSTEM_TIME_ZONE: &str = "--default-time-zone=SYSTEM";
 
-/// Arguments of the member's server: read-only, detached, closed to clients, waiting for nobody.
+/// Arguments of the member's server: read-only, detached, closed to clients and without semi-sync.
 pub(super) fn arguments(config: &Config, acknowledge: Acknowledge) -> Vec<String> {
     let mut args = base(config, &config.data_dir.to_string_lossy());
     args.extend(defaults(config));
     if acknowledge == Acknowledge::Disk {
-        // A relay log is synced after every event then: five times for one row, thousands of times for a large change. Packed, a
-        // transaction is two events. Where nothing is synced, packing only costs: a fifth of what three servers can commit and apply.
+        // In this mode the relay log is synced after every event: five times for one row, and thousands of times for a large
+        // change. A compressed transaction is two events. Without syncing, compression only costs a fifth of three servers'
+        // throughput.
         args.push(option("binlog-transaction-compression", "ON"));
     }
-    args.extend(users(config).map(|(name, value)| given(name, value)));
-    args.extend(owned(config));
+    args.extend(user_settings(config).map(|(name, value)| user_option(name, value)));
+    args.extend(managed(config));
     args
 }
 
-/// The user's settings that count.
-fn users(config: &Config) -> impl Iterator<Item = &(String, String)> {
-    config.server_settings.iter().filter(|(name, value)| counts(EngineKind::Mysql, name, value))
+/// The user's parameters, without those that Regent ignores.
+fn user_settings(config: &Config) -> impl Iterator<Item = &(String, String)> {
+    config.server_settings.iter().filter(|(name, value)| is_applied(EngineKind::Mysql, name, value))
 }
 
-/// One of them, as the server is given it.
-fn given(name: &str, value: &str) -> String {
-    let is_log = plain_name(name).trim_start_matches("loose_") == "log_error_services";
+fn user_option(name: &str, value: &str) -> String {
+    let is_log = canonical_name(name).trim_start_matches("loose_") == "log_error_services";
     if is_log && !value.contains("log_sink_internal") {
-        // Why a server ended is read from its log, in the usual form; others may be there, too.
+        // Regent reads the cause of an exit from the standard log format. Other sinks may stay.
         let separator = if value.contains(',') { "," } else { ";" };
         let others = value.trim().trim_end_matches([';', ',']);
         let separator = if others.is_empty() { "" } else { separator };
         return option(name.trim(), &format!("{others}{separator}log_sink_internal"));
     }
-    option(name.trim(), enough(name, value))
+    option(name.trim(), clamp_packet(name, value))
 }
 
-/// No server gives or takes a copy with a smaller `max_allowed_packet`.
-fn enough<'a>(name: &str, value: &'a str) -> &'a str {
-    const LEAST: u64 = 2 << 20;
+/// Raises `max_allowed_packet` to the minimum that both sides of a clone need.
+fn clamp_packet<'a>(name: &str, value: &'a str) -> &'a str {
+    const MIN_BYTES: u64 = 2 << 20;
     let digits = value.trim().trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit = match value.trim()[digits.len()..].to_ascii_lowercase().as_str() {
         "" => 1,
         "k" => 1 << 10,
         "m" => 1 << 20,
-        // Large enough, or none: the server says so.
+        // Either large enough, or invalid, which the server reports.
         _ => return value,
     };
-    let is_small = digits.parse::<u64>().is_ok_and(|number| number.saturating_mul(unit) < LEAST);
-    if is_small && plain_name(name).trim_start_matches("loose_") == "max_allowed_packet" { "2M" } else { value }
+    let is_small = digits.parse::<u64>().is_ok_and(|number| number.saturating_mul(unit) < MIN_BYTES);
+    if is_small && canonical_name(name).trim_start_matches("loose_") == "max_allowed_packet" { "2M" } else { value }
 }
 
-/// Arguments of `mysqld --initialize-insecure` in `data`; the user's settings too (`lower_case_table_names` counts only
-/// then).
+/// Arguments of `mysqld --initialize-insecure` in `data`. They include the user's, because `lower_case_table_names` is fixed then.
 pub(super) fn initialise_arguments(config: &Config, data: &str, init_file: &str) -> Vec<String> {
     let mut args = vec!["--no-defaults".to_owned(), option("datadir", data)];
     args.extend(defaults(config));
-    args.extend(users_of_one_directory(config));
-    args.extend(["--initialize-insecure", "--skip-log-bin", "--secure-file-priv=NULL", NO_ZONES].map(str::to_owned));
+    args.extend(single_dir_options(config));
+    args.extend(["--initialize-insecure", "--skip-log-bin", "--secure-file-priv=NULL", SYSTEM_TIME_ZONE].map(str::to_owned));
     args.push(option("init-file", init_file));
     args
 }
 
-/// Arguments of a server that only takes a copy of another: on `data`, for the agent alone.
-pub(super) fn copier_arguments(config: &Config, data: &str) -> Vec<String> {
+/// Arguments of a clone recipient that runs on `data` and serves only the agent.
+pub(super) fn recipient_args(config: &Config, data: &str) -> Vec<String> {
     let mut args = base(config, data);
     args.extend(defaults(config));
-    args.extend(users_of_one_directory(config));
-    args.extend(owned(config));
-    // It refuses to copy with less than 2 MiB.
+    args.extend(single_dir_options(config));
+    args.extend(managed(config));
+    // The server refuses to clone with less than 2 MiB.
     args.push(option("max-allowed-packet", "64M"));
     args.push(option("bind-address", "127.0.0.1"));
-    args.push(NO_ZONES.to_owned());
-    // No unix socket: nobody removes a stale lock file before a job.
+    args.push(SYSTEM_TIME_ZONE.to_owned());
+    // No unix socket, because a stale lock file is not removed before a job.
     args.push(option("socket", ""));
     args
 }
 
-/// The user's settings for a server whose files all lie in its data directory ([`my_homes`]).
-fn users_of_one_directory(config: &Config) -> impl Iterator<Item = String> {
-    users(config)
-        .filter(|(name, _)| !external_files::leads_elsewhere(EngineKind::Mysql, name))
-        .map(|(name, value)| given(name, value))
+/// The user's options, without those that put files outside the data directory ([`external_files`]).
+fn single_dir_options(config: &Config) -> impl Iterator<Item = String> {
+    user_settings(config)
+        .filter(|(name, _)| !external_files::is_external_path(EngineKind::Mysql, name))
+        .map(|(name, value)| user_option(name, value))
 }
 
 fn option(name: &str, value: &str) -> String {
@@ -101,19 +100,19 @@ fn option(name: &str, value: &str) -> String {
 }
 
 fn base(config: &Config, data: &str) -> Vec<String> {
-    let run = config.run_dir.to_string_lossy();
+    let run_dir = config.run_dir.to_string_lossy();
     vec![
         "--no-defaults".to_owned(),
-        // They would win over all that follows.
+        // Persisted variables would override all later options.
         option("persisted-globals-load", "OFF"),
         option("datadir", data),
-        option("socket", &format!("{run}/mysql.sock")),
-        option("pid-file", &format!("{run}/mysqld.pid")),
+        option("socket", &format!("{run_dir}/mysql.sock")),
+        option("pid-file", &format!("{run_dir}/mysqld.pid")),
     ]
 }
 
-/// Good for small servers; the user's settings come after these. The performance schema keeps what Regent reads and
-/// forgets the rest: with its own defaults it takes 300 MiB.
+/// Defaults for small servers, which the user's parameters override. The performance schema keeps only what Regent reads, because
+/// its own defaults take 300 MiB.
 fn defaults(config: &Config) -> Vec<String> {
     let mut args = vec![
         option("innodb-buffer-pool-size", &format!("{}M", config.cache_mb.max(16))),
@@ -127,19 +126,20 @@ fn defaults(config: &Config) -> Vec<String> {
         "table-definition-cache=600",
         "max-connections=200",
         "skip-name-resolve=ON",
-        // All clients come from a few routers: a server that asks for names would shut one out for what a hundred bad clients did.
+        // All clients connect through a few routers. With name resolution on, a hundred failed connections would block a whole
+        // router.
         "max-connect-errors=4294967295",
         // The binlog has rows, not statements. `loose`: it is deprecated.
         "loose-log-bin-trust-function-creators=ON",
-        // Whom a replica can follow is decided before a primary is appointed: one that refuses then would stand still.
+        // Regent checks version compatibility before a promotion. A replica that refused afterwards would stop replicating.
         "loose-replica-allow-higher-version-source=ON",
         "log-error-verbosity=2",
         "binlog-expire-logs-seconds=86400",
-        // A new primary reads its newest log from the beginning for each replica that turns to it, 10 ms a MiB of small transactions,
-        // and its first commit waits for that: 10 s with the server's own GiB. A recovery reads it, too.
+        // A new primary scans its newest binlog for each replica that connects, at 10 ms per MiB of small transactions. Its first
+        // commit waits for that, which takes 10 s with the default of 1 GiB. Crash recovery scans it too.
         "max-binlog-size=16M",
-        // What a busy primary commits at once a replica applies at once, and syncs once: with four, 64 clients write twice as fast as it
-        // follows, and a failover waits for the rest.
+        // A replica applies a busy primary's group commit in parallel, with one sync. With four workers, 64 clients write twice
+        // as fast as it applies, and a failover waits for the backlog.
         "replica-parallel-workers=16",
         "performance-schema-digests-size=0",
         "performance-schema-error-size=0",
@@ -171,8 +171,8 @@ fn defaults(config: &Config) -> Vec<String> {
     args
 }
 
-/// What promises rest on.
-fn owned(config: &Config) -> Vec<String> {
+/// The options on which Regent's guarantees depend.
+fn managed(config: &Config) -> Vec<String> {
     let mut args = vec![
         option("server-id", &config.member.0.to_string()),
         option("port", &config.port.to_string()),
@@ -181,25 +181,25 @@ fn owned(config: &Config) -> Vec<String> {
         option("admin-port", &config.admin_port.to_string()),
     ];
     let fixed = [
-        // Nobody writes, nobody reads, nothing is received until the agent says so.
+        // No writes, reads or replication until the agent enables them.
         "super-read-only=ON",
         "offline-mode=ON",
         "skip-replica-start=ON",
         "mysqlx=OFF",
-        // The supervisor's child is the server.
+        // The server must remain the supervisor's child.
         "daemonize=OFF",
-        // Accounts whose passwords are stored in another form than new ones, Regent's too, would be shut out.
+        // Otherwise accounts whose hashes have another storage format, including Regent's, would be locked out.
         "loose-caching-sha2-password-enforce-storage-format=OFF",
         "secure-file-priv=NULL",
-        // A copy (`CLONE`) has their tables without a row, and a restarted server empties those in memory. The last two are Percona's.
+        // `CLONE` copies tables of these engines without rows, and a restart empties MEMORY tables. The last two are Percona's.
         "disabled-storage-engines=MyISAM,MEMORY,ARCHIVE,MERGE,FEDERATED,BLACKHOLE,ROCKSDB,TOKUDB",
-        // One history, known by its GTIDs, durable before anybody hears of it.
+        // A single GTID history, in which each transaction is durable before it becomes visible.
         "log-bin=binlog",
         "relay-log=relay",
         "gtid-mode=ON",
         "enforce-gtid-consistency=ON",
         "log-replica-updates=ON",
-        // An old disk that was put back lacks writes of its own server, which a receiver drops else. GTIDs end any circle.
+        // A restored old disk lacks this server's own later writes, which the receiver would otherwise skip. GTIDs prevent loops.
         "replicate-same-server-id=ON",
         "binlog-format=ROW",
         "binlog-row-image=FULL",
@@ -208,21 +208,21 @@ fn owned(config: &Config) -> Vec<String> {
         "sync-binlog=1",
         "innodb-flush-log-at-trx-commit=1",
         "innodb-doublewrite=ON",
-        // An acknowledgement is durable: synced before it is sent, kept by a restart. An order to follow may say otherwise.
+        // An acknowledged transaction is synced first, and survives a restart. A follow order can relax this.
         "sync-relay-log=1",
         "relay-log-recovery=OFF",
         "relay-log-purge=ON",
         "replica-preserve-commit-order=ON",
-        // Whoever passes over errors parts from the primary without a word.
+        // A replica that skips errors diverges silently.
         "replica-exec-mode=STRICT",
         "replica-skip-errors=OFF",
-        // Longer than the default stall tolerance, because STOP REPLICA does not interrupt a reconnect. The agent handles a silent
-        // connection earlier.
+        // Longer than the default stall tolerance, because STOP REPLICA does not interrupt a reconnect. The agent handles a
+        // stalled connection earlier.
         "replica-net-timeout=8",
         "rpl-stop-replica-timeout=10",
         "performance-schema=ON",
         "plugin-load-add=semisync_source.so;semisync_replica.so;mysql_clone.so",
-        // A semi-sync source switched on in a replica blocks its applier: only a promotion switches it on.
+        // Source-side semi-sync would block a replica's applier, so only a promotion enables it.
         "rpl-semi-sync-source-enabled=OFF",
         "rpl-semi-sync-replica-enabled=OFF",
         "rpl-semi-sync-source-wait-point=AFTER_SYNC",
@@ -241,33 +241,33 @@ mod tests {
     use crate::config::tests::config;
 
     #[test]
-    fn only_what_is_refused_by_name_wins_over_the_users_settings() {
+    fn only_refused_parameters_override_user_settings() {
         let args = arguments(&config(&[("sql_mode", "ANSI")]), Acknowledge::Disk);
-        let users = args.iter().position(|arg| arg == "--sql-mode=ANSI").expect("the user's");
-        for arg in &args[users + 1..] {
+        let index = args.iter().position(|arg| arg == "--sql-mode=ANSI").expect("the user's");
+        for arg in &args[index + 1..] {
             let name = arg.trim_start_matches('-').split('=').next().unwrap_or_default();
             assert!(server_settings::check(EngineKind::Mysql, name).is_err(), "{name} is overridden and not refused");
         }
     }
 
     #[test]
-    fn the_server_says_why_it_ends_whatever_becomes_of_its_log() {
+    fn supervisor_gets_the_error_log_despite_user_log_settings() {
         let logs = config(&[("log-error", "/var/log/mysql/error.log"), ("log_error_services", "log_sink_json")]);
         let args = arguments(&logs, Acknowledge::Disk);
         assert!(!args.iter().any(|arg| arg.contains("/var/log")), "{args:?}");
         assert!(args.contains(&"--log-error-services=log_sink_json;log_sink_internal".to_owned()), "{args:?}");
-        assert_eq!(given("log_error_services", ""), "--log-error-services=log_sink_internal");
+        assert_eq!(user_option("log_error_services", ""), "--log-error-services=log_sink_internal");
     }
 
     #[test]
-    fn sql_that_would_shut_replicas_out_stops_no_agent_and_is_left_out() {
+    fn init_connect_that_locks_out_replicas_is_ignored_not_refused() {
         let audited = Config { admin_port: 1, ..config(&[("init_connect", "INSERT INTO log.logins VALUES (USER())")]) };
         assert_eq!(audited.check(EngineKind::Mysql), Ok(()));
         assert!(!arguments(&audited, Acknowledge::Disk).iter().any(|arg| arg.contains("INSERT")));
     }
 
     #[test]
-    fn transactions_are_packed_where_replicas_sync_each_event_unless_the_user_says_otherwise() {
+    fn binlog_compression_is_the_default_only_for_disk_acknowledgement() {
         let last = |settings: &[(&str, &str)], acknowledge| {
             let args = arguments(&config(settings), acknowledge);
             args.iter().rev().find_map(|arg| arg.strip_prefix("--binlog-transaction-compression=").map(str::to_owned))
@@ -277,15 +277,15 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_is_never_too_small_for_a_copy() {
-        let given = |value| enough("max-allowed-packet", value);
-        assert_eq!(["1M", "1048576", "1024k", "2097151"].map(given), ["2M"; 4]);
-        assert_eq!(["2M", "64M", "1G", "many"].map(given), ["2M", "64M", "1G", "many"]);
-        assert_eq!(enough("max_connections", "100"), "100");
+    fn max_allowed_packet_is_raised_to_the_clone_minimum() {
+        let clamp = |value| clamp_packet("max-allowed-packet", value);
+        assert_eq!(["1M", "1048576", "1024k", "2097151"].map(clamp), ["2M"; 4]);
+        assert_eq!(["2M", "64M", "1G", "many"].map(clamp), ["2M", "64M", "1G", "many"]);
+        assert_eq!(clamp_packet("max_connections", "100"), "100");
     }
 
     #[test]
-    fn the_probe_reaches_a_server_that_listens_on_one_address() {
+    fn bind_address_includes_loopback_for_the_probe() {
         assert_eq!(crate::config::bind_address("10.0.0.7"), "10.0.0.7,127.0.0.1");
         assert_eq!(crate::config::bind_address("0.0.0.0"), "0.0.0.0");
     }

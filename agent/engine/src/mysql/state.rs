@@ -7,10 +7,9 @@ use super::binlog_position::{self, BinlogPosition};
 use super::by_position;
 use crate::error::{EngineError, Fault};
 use crate::error_text::without_values;
-use crate::mysql_family::session::{Call, PARTED, Row, Session};
+use crate::mysql_family::session::{Call, DIVERGENCE_ERRORS, Row, Session};
 use crate::types::{ReceiverStatus, Status};
 
-/// A server at one instant.
 #[derive(Clone, Debug, Default)]
 pub(super) struct State {
     pub(super) read_only: bool,
@@ -19,47 +18,49 @@ pub(super) struct State {
     pub(super) executed: GtidSet,
     pub(super) uuid: String,
     pub(super) version: String,
+    /// `rpl_semi_sync_source_enabled`.
     pub(super) source_enabled: bool,
+    /// `rpl_semi_sync_replica_enabled`.
     pub(super) replica_enabled: bool,
     /// See [`crate::Upstream::sync_relay_log`].
     pub(super) sync_relay_log: u64,
-    /// Commits wait for an acknowledgement (yes or no: only the head of the queue is counted).
-    pub(super) waiting: bool,
-    /// The receiver that runs acknowledges (also while it is connecting again).
+    /// Whether commits wait for an acknowledgement. The server counts only the head of the queue.
+    pub(super) commits_waiting: bool,
+    /// Whether the running receiver acknowledges. Also true while it reconnects.
     pub(super) acknowledges: bool,
-    /// The channel, where one is configured.
     pub(super) channel: Option<Channel>,
 }
 
-/// The one replication channel.
+/// The default replication channel.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Channel {
     pub(super) host: String,
     pub(super) port: u64,
     pub(super) user: String,
     pub(super) heartbeat_ms: u64,
-    /// The file by which the source is verified; empty: it is not.
+    /// The CA file that verifies the source. Empty if it is not verified.
     pub(super) source_ca: String,
     /// ON, CONNECTING or OFF.
     pub(super) receiver: String,
-    /// ON or OFF.
     pub(super) applier_on: bool,
     pub(super) received: GtidSet,
     pub(super) receiver_error: (u64, String),
     pub(super) applier_error: (u64, String),
     pub(super) delay_s: u64,
-    /// The name under which it numbers transactions that have no GTIDs; empty as a rule.
-    counts_as: String,
-    /// How far it has applied those; and whether more of them wait.
-    place: Option<BinlogPosition>,
+    /// The UUID that is assigned to transactions without GTIDs. Normally empty.
+    pseudo_uuid: String,
+    /// The applied position of a source without GTIDs.
+    file_pos: Option<BinlogPosition>,
+    /// Whether transactions without GTIDs wait to be applied.
     behind: bool,
-    silent_ms: u64,
-    receives: bool,
+    /// Time since the last event or heartbeat from the source.
+    idle_ms: u64,
+    in_transfer: bool,
     /// Age of the newest transaction that is applied or being applied.
     applied_age_ms: u64,
 }
 
-/// Never heard: 49 days.
+/// Stands for "never": 49 days.
 const NEVER_MS: u64 = u32::MAX as u64;
 
 const SERVER_SQL: &str = "SELECT @@GLOBAL.read_only AS read_only, @@GLOBAL.super_read_only AS super_read_only, \
@@ -97,50 +98,47 @@ const APPLIER_ERROR_SQL: &str = "(SELECT LAST_ERROR_NUMBER AS applier_errno, LAS
      UNION ALL (SELECT LAST_ERROR_NUMBER, LAST_ERROR_MESSAGE \
      FROM performance_schema.replication_applier_status_by_coordinator WHERE CHANNEL_NAME = '' AND LAST_ERROR_NUMBER <> 0) LIMIT 1";
 
-/// MySQL's own numbers, beside [`PARTED`]: a column of another type, an XA transaction that is prepared a second time, and relay logs that cannot be read. Nobody but the primary has what
-/// they hold in a form that could be applied.
-const ONLY_A_COPY: [u64; 4] = [13146, 1440, 1594, 13121];
-
-// === impl State ===
+/// MySQL's errors that require a reclone, in addition to [`DIVERGENCE_ERRORS`]: a column type mismatch, an XA transaction that is
+/// prepared twice, and unreadable relay logs. Only the primary has those transactions in a usable form.
+const NEEDS_RECLONE: [u64; 4] = [13146, 1440, 1594, 13121];
 
 impl State {
-    /// Reads everything.
     pub(super) async fn read(session: &mut Session, call: &Call) -> Result<Self, EngineError> {
         let sql = format!("{SERVER_SQL};{SEMI_SYNC_SQL};{CHANNEL_SQL};{APPLIER_ERROR_SQL}");
-        Self::ask(&sql, session, call).await
+        Self::query(&sql, session, call).await
     }
 
-    /// Runs `first`, then reads everything, in the same round trip.
+    /// Runs `first`, then reads the state, in the same round trip.
     pub(super) async fn read_after(first: &str, session: &mut Session, call: &Call) -> Result<Self, EngineError> {
         let sql = format!("{first};{SERVER_SQL};{SEMI_SYNC_SQL};{CHANNEL_SQL};{APPLIER_ERROR_SQL}");
-        Self::ask(&sql, session, call).await
+        Self::query(&sql, session, call).await
     }
 
-    /// Stops the receiver and reads what is held; on the path of every failover, so without the tables that take
-    /// milliseconds (status variables, lag). What they tell is read only if the applier does not run.
+    /// Stops the receiver and reads the position. Every failover waits for this, so the tables that take milliseconds (status
+    /// variables, lag) are read only if the applier is stopped.
     pub(super) async fn read_stopped(session: &mut Session, call: &Call) -> Result<Self, EngineError> {
         let sql = format!("STOP REPLICA IO_THREAD;{SERVER_SQL};{STOPPED_SQL}");
-        let state = Self::ask(&sql, session, call).await?;
+        let state = Self::query(&sql, session, call).await?;
         let idle = state.channel.as_ref().is_some_and(|channel| !channel.applier_on || channel.is_by_position());
         if idle { Self::read(session, call).await } else { Ok(state) }
     }
 
-    async fn ask(sql: &str, session: &mut Session, call: &Call) -> Result<Self, EngineError> {
+    async fn query(sql: &str, session: &mut Session, call: &Call) -> Result<Self, EngineError> {
         let mut state = Self::from_rows(&session.rows(call, sql).await?, call)?;
         if let Some(channel) = state.channel.as_mut().filter(|channel| channel.is_by_position()) {
-            let (place, behind) = by_position::applied(&channel.counts_as, session, call).await?;
-            // Its relay logs do not outlast the applier.
-            (channel.place, channel.behind, channel.received) = (place, behind && channel.applier_on, GtidSet::default());
+            let (file_pos, behind) = by_position::applied(&channel.pseudo_uuid, session, call).await?;
+            // This channel's relay logs are discarded once the applier stops.
+            (channel.file_pos, channel.behind, channel.received) = (file_pos, behind && channel.applier_on, GtidSet::default());
         }
         Ok(state)
     }
 
-    /// How far it has applied the log of a server without GTIDs.
-    pub(super) fn place(&self) -> Option<&BinlogPosition> {
-        self.channel.as_ref()?.place.as_ref()
+    /// The applied binlog position of a source without GTIDs.
+    pub(super) fn file_pos(&self) -> Option<&BinlogPosition> {
+        self.channel.as_ref()?.file_pos.as_ref()
     }
 
-    /// Whether its channel is one to such a server.
+    /// Whether the server replicates by file and position.
     pub(super) fn is_by_position(&self) -> bool {
         self.channel.as_ref().is_some_and(Channel::is_by_position)
     }
@@ -159,7 +157,7 @@ impl State {
                 state.sync_relay_log = row.number("sync_relay_log").unwrap_or(0);
                 state.executed = gtids(row.text("executed"), call)?;
             } else if row.text("name").eq_ignore_ascii_case("Rpl_semi_sync_source_wait_sessions") {
-                state.waiting = row.number("value").unwrap_or(0) > 0;
+                state.commits_waiting = row.number("value").unwrap_or(0) > 0;
             } else if row.text("name").eq_ignore_ascii_case("Rpl_semi_sync_replica_status") {
                 state.acknowledges = row.flag("value");
             } else if row.has("receiver") {
@@ -176,55 +174,52 @@ impl State {
         Ok(state)
     }
 
-    /// Received or executed, whichever is more. The received set alone is empty after a change of source.
-    pub(super) fn held(&self) -> GtidSet {
-        match (self.place(), &self.channel) {
-            (Some(place), _) => self.executed.union(&place.gtids()),
+    /// All received or executed transactions. The received set alone is empty after a change of source.
+    pub(super) fn all_gtids(&self) -> GtidSet {
+        match (self.file_pos(), &self.channel) {
+            (Some(file_pos), _) => self.executed.union(&file_pos.gtids()),
             (None, Some(channel)) => self.executed.union(&channel.received),
             (None, None) => self.executed.clone(),
         }
     }
 
-    /// As reported to the agent.
     pub(super) fn status(&self) -> Status {
         let receiver = self.channel.as_ref().map(|channel| channel.status(&self.executed, self.acknowledges));
         Status {
             writable: !self.read_only && !self.super_read_only,
-            position: Position::Mysql(self.held()),
+            position: Position::Mysql(self.all_gtids()),
             origin: self.uuid.clone(),
             system_id: String::new(),
             version: self.version.clone(),
             receiver,
             open: !self.offline,
-            waiting_commits: u64::from(self.waiting),
+            waiting_commits: u64::from(self.commits_waiting),
             acknowledged: String::new(),
         }
     }
 
-    /// Why the server cannot be promoted, however long it is waited for. Other errors of the applier may pass: it is started again.
-    pub(super) fn unfit(&self) -> Option<String> {
+    /// Why the server cannot be promoted, even after waiting. Other applier errors may be transient, so the applier is restarted.
+    pub(super) fn unfit_reason(&self) -> Option<String> {
         let channel = self.channel.as_ref()?;
-        if channel.is_by_position() && channel.refused() {
-            // The log there may have begun anew, and all its places be less than this one.
+        if channel.is_by_position() && channel.is_refused() {
+            // The source's binlog may have been reset, so that all its positions are lower than this one.
             return Some(format!(
                 "the source server does not recognize this replica's binlog position: {}",
                 channel.receiver_error.1
             ));
         }
-        if channel.diverged() && !channel.drained(&self.executed) {
-            return self.applier_stopped();
+        if channel.diverged() && !channel.is_drained(&self.executed) {
+            return self.applier_failure();
         }
         (channel.delay_s > 0).then(|| format!("replication is delayed by {} s", channel.delay_s))
     }
 
     /// The error that has stopped the applier.
-    pub(super) fn applier_stopped(&self) -> Option<String> {
+    pub(super) fn applier_failure(&self) -> Option<String> {
         let stopped = self.channel.as_ref().filter(|channel| channel.applier_error.0 != 0 && !channel.applier_on)?;
         Some(format!("the applier has stopped: {}", stopped.applier_error.1))
     }
 }
-
-// === impl Channel ===
 
 impl Channel {
     fn from_row(row: &Row, call: &Call) -> Result<Self, EngineError> {
@@ -240,38 +235,38 @@ impl Channel {
             receiver_error: (row.number("receiver_errno").unwrap_or(0), row.text("receiver_error").to_owned()),
             applier_error: (0, String::new()),
             delay_s: row.number("delay_s").unwrap_or(0),
-            counts_as: row.text("counts_as").to_owned(),
-            place: None,
+            pseudo_uuid: row.text("counts_as").to_owned(),
+            file_pos: None,
             behind: false,
-            receives: row.flag("receives"),
-            silent_ms: row.number("silent_ms").unwrap_or(NEVER_MS).min(NEVER_MS),
+            in_transfer: row.flag("receives"),
+            idle_ms: row.number("silent_ms").unwrap_or(NEVER_MS).min(NEVER_MS),
             applied_age_ms: row.number("applied_age_ms").unwrap_or(NEVER_MS).min(NEVER_MS),
         })
     }
 
-    /// Whether all that was received is applied.
-    pub(super) fn drained(&self, executed: &GtidSet) -> bool {
+    /// Whether every received transaction is applied.
+    pub(super) fn is_drained(&self, executed: &GtidSet) -> bool {
         executed.contains(&self.received) && !self.behind
     }
 
     fn is_by_position(&self) -> bool {
-        binlog_position::is_mentioned(&self.counts_as)
+        binlog_position::has_pseudo_uuid(&self.pseudo_uuid)
     }
 
-    /// Whether the error that stopped it means parted histories.
+    /// Whether the error that stopped the channel means that the histories have diverged.
     pub(super) fn diverged(&self) -> bool {
-        self.refused() || ONLY_A_COPY.contains(&self.applier_error.0) || PARTED.contains(&self.applier_error.0)
+        self.is_refused() || NEEDS_RECLONE.contains(&self.applier_error.0) || DIVERGENCE_ERRORS.contains(&self.applier_error.0)
     }
 
-    /// Whether the source cannot serve it, whatever it tries: it lacks what we ask for.
-    fn refused(&self) -> bool {
+    /// Whether the source has permanently refused the receiver, because it lacks the requested transactions.
+    fn is_refused(&self) -> bool {
         let (number, text) = &self.receiver_error;
         if self.is_by_position() {
-            // Whatever the source cannot read from this place on, a later place is past it.
+            // Any read error from this position counts, because a reclone starts after it.
             return matches!(number, 1236 | 13114) && !text.contains("same server_uuid");
         }
         matches!(number, 1236 | 13114 | 13117)
-            && ["purged", "has more GTIDs", "diverged", "server-uuid"].iter().any(|words| text.contains(words))
+            && ["purged", "has more GTIDs", "diverged", "server-uuid"].iter().any(|pattern| text.contains(pattern))
     }
 
     fn status(&self, executed: &GtidSet, acknowledges: bool) -> ReceiverStatus {
@@ -281,13 +276,13 @@ impl Channel {
             _ => &self.applier_error.1,
         };
         ReceiverStatus {
-            // A receiver that was refused for good still says "ON" for the moment that it takes to end.
-            connected: self.receiver == "ON" && !self.refused(),
+            // After a fatal refusal, the receiver still shows "ON" until its thread has exited.
+            connected: self.receiver == "ON" && !self.is_refused(),
             stopped: self.receiver == "OFF",
             acknowledges,
-            silent_ms: self.silent_ms,
-            receives: self.receives,
-            lag_ms: if self.drained(executed) { 0 } else { self.applied_age_ms },
+            silent_ms: self.idle_ms,
+            receives: self.in_transfer,
+            lag_ms: if self.is_drained(executed) { 0 } else { self.applied_age_ms },
             unapplied: (self.delay_s == 0).then(|| self.received.count_missing_in(executed)),
             unapplied_bytes: None,
             error: error.to_owned(),
@@ -296,7 +291,7 @@ impl Channel {
     }
 }
 
-/// A GTID set as the server prints it.
+/// Parses a GTID set in the server's format.
 pub(super) fn gtids(text: &str, call: &Call) -> Result<GtidSet, EngineError> {
     text.parse().map_err(|error| call.error(Fault::Server, format!("read a position: {error}")))
 }
@@ -306,7 +301,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_applier_that_finds_other_data_or_a_torn_relay_log_needs_a_copy_and_one_that_was_held_up_does_not() {
+    fn data_conflicts_and_torn_relay_logs_diverge_but_transient_errors_do_not() {
         let diverged = |number: u64| Channel { applier_error: (number, String::new()), ..Channel::default() }.diverged();
         let rows_and_tables = [1032, 1050, 1062, 1146, 13146];
         let applied_twice = [1125, 1128, 1304, 1305, 1359, 1360, 1440, 1507, 1517, 1537, 1539, 1826];

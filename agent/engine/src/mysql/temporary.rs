@@ -15,24 +15,24 @@ use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::mysql_family::session::Call;
 use crate::mysql_family::temporary;
-use crate::temporary::{Handover, Replayed, TemporaryOps};
+use crate::temporary::{Handover, ReplayProgress, TemporaryOps};
 use crate::types::Donor;
 
-/// Nobody is connected to: `-` is no host. The logs stay, for no receiver ever ran.
-const BEGIN: &str = "CHANGE REPLICATION SOURCE TO SOURCE_HOST = '-', SOURCE_AUTO_POSITION = 0, RELAY_LOG_FILE = 'relay.000001', \
+/// The host `-` is a placeholder, and no connection is made. The relay logs are kept, because no receiver has ever run.
+const START_REPLAY: &str = "CHANGE REPLICATION SOURCE TO SOURCE_HOST = '-', SOURCE_AUTO_POSITION = 0, RELAY_LOG_FILE = 'relay.000001', \
      RELAY_LOG_POS = 4; START REPLICA SQL_THREAD";
 
-/// Whether the applier waits for more than there is. It says so as soon as it has handed the last transaction to a worker.
-const IDLE: &str = "SELECT COUNT(*) AS idle FROM performance_schema.threads WHERE NAME = 'thread/sql/replica_sql' \
+/// Whether the applier has finished. Its coordinator reports that as soon as it has handed the last transaction to a worker.
+const IDLE_SQL: &str = "SELECT COUNT(*) AS idle FROM performance_schema.threads WHERE NAME = 'thread/sql/replica_sql' \
      AND PROCESSLIST_STATE LIKE '% has read all relay log%' \
      AND NOT EXISTS (SELECT 1 FROM performance_schema.replication_applier_status_by_worker WHERE APPLYING_TRANSACTION <> '')";
 
-const OPEN: &str = "SET GLOBAL super_read_only = OFF; SET GLOBAL read_only = OFF";
+const ENABLE_WRITES: &str = "SET GLOBAL super_read_only = OFF; SET GLOBAL read_only = OFF";
 
 #[async_trait]
 impl TemporaryOps for Mysql {
     async fn copy(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
-        self.take_copy(host, donor).await
+        self.clone_donor(host, donor).await
     }
 
     /// A clone of a replica has its channel, and none of its relay logs.
@@ -48,44 +48,44 @@ impl TemporaryOps for Mysql {
 
     async fn try_out(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("test the copy", deadline);
-        temporary::try_out(&mut *self.marker.lock(&call).await?, &call, OPEN).await
+        temporary::test_write(&mut *self.marker.lock(&call).await?, &call, ENABLE_WRITES).await
     }
 
-    async fn place(&self, host: &dyn Host, only_look: bool) -> Result<(), EngineError> {
-        temporary::place(host, &self.config, only_look).await
+    async fn place(&self, host: &dyn Host, check_only: bool) -> Result<(), EngineError> {
+        temporary::relocate(host, &self.config, check_only).await
     }
 
-    fn replay(&self, start: Start, _all: &Position) -> Start {
-        temporary::replay(start)
+    fn replay(&self, start: Start, _target: &Position) -> Start {
+        temporary::replay_start(start)
     }
 
     async fn begin(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("begin to apply the binlog", deadline);
-        Ok(self.unlogged.lock(&call).await?.run(&call, BEGIN).await?)
+        Ok(self.unlogged.lock(&call).await?.run(&call, START_REPLAY).await?)
     }
 
-    async fn replayed(&self, _host: &dyn Host, deadline: Duration) -> Result<Replayed, EngineError> {
+    async fn replayed(&self, _host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError> {
         let call = Call::new("apply the binlog", deadline);
         let mut session = self.status.lock(&call).await?;
-        // Before the position: what is applied in between must not look like the end.
-        let idle = session.row(&call, IDLE).await?.and_then(|row| row.number("idle")) != Some(0);
+        // Read before the position, so that a position that still advances is not taken as final.
+        let idle = session.row(&call, IDLE_SQL).await?.and_then(|row| row.number("idle")) != Some(0);
         let state = State::read(&mut session, &call).await?;
-        if let Some(reason) = state.applier_stopped() {
+        if let Some(reason) = state.applier_failure() {
             return Err(call.error(Fault::Server, reason));
         }
-        Ok(Replayed {
+        Ok(ReplayProgress {
             position: Position::Mysql(state.executed),
             is_over: idle,
-            work: temporary::work(&mut session, &call).await?,
+            work: temporary::io_activity(&mut session, &call).await?,
         })
     }
 
     async fn hand_over(&self, handover: &Handover, deadline: Duration) -> Result<Vec<String>, EngineError> {
         let call = Call::new("examine the restored data", deadline);
-        temporary::hand_over(&mut *self.unlogged.lock(&call).await?, &call, handover, EngineKind::Mysql).await
+        temporary::review_restored(&mut *self.unlogged.lock(&call).await?, &call, handover, EngineKind::Mysql).await
     }
 
-    async fn finish(&self, _host: &dyn Host, _all: &Position, deadline: Duration) -> Result<(), EngineError> {
+    async fn finish(&self, _host: &dyn Host, _target: &Position, deadline: Duration) -> Result<(), EngineError> {
         self.detach(deadline).await
     }
 }

@@ -5,9 +5,9 @@ use regent_core::errant::is_harmless;
 use super::session::{Call, Row, Session, SqlError, literal};
 
 /// Events read at a time.
-const PAGE: usize = 2000;
+const PAGE_SIZE: usize = 2000;
 /// The offset of a file's first event.
-const START: u64 = 4;
+const FIRST_OFFSET: u64 = 4;
 
 pub(crate) struct Transaction {
     pub(crate) gtid: String,
@@ -22,8 +22,6 @@ pub(crate) struct BinlogTail {
     pages: Vec<u64>,
     events: Vec<Row>,
 }
-
-// === impl BinlogTail ===
 
 impl BinlogTail {
     pub(crate) async fn open(sql: &mut Session, call: &Call) -> Result<Self, SqlError> {
@@ -66,7 +64,8 @@ impl BinlogTail {
     async fn previous_event(&mut self, sql: &mut Session, call: &Call) -> Result<Option<Row>, SqlError> {
         while self.events.is_empty() {
             if let Some(offset) = self.pages.pop() {
-                self.events = sql.rows(call, &format!("SHOW BINLOG EVENTS IN {} FROM {offset} LIMIT {PAGE}", self.file)).await?;
+                self.events =
+                    sql.rows(call, &format!("SHOW BINLOG EVENTS IN {} FROM {offset} LIMIT {PAGE_SIZE}", self.file)).await?;
             } else if let Some(file) = self.files.pop() {
                 self.pages = pages(sql, call, &file).await?;
                 self.file = file;
@@ -80,10 +79,10 @@ impl BinlogTail {
 
 /// The offset of each page. The server reads only forwards, but skips events much faster than it sends them.
 async fn pages(sql: &mut Session, call: &Call, file: &str) -> Result<Vec<u64>, SqlError> {
-    let (mut pages, mut next) = (Vec::new(), Some(START));
+    let (mut pages, mut next) = (Vec::new(), Some(FIRST_OFFSET));
     while let Some(offset) = next {
         pages.push(offset);
-        let event = sql.row(call, &format!("SHOW BINLOG EVENTS IN {file} FROM {offset} LIMIT {PAGE}, 1")).await?;
+        let event = sql.row(call, &format!("SHOW BINLOG EVENTS IN {file} FROM {offset} LIMIT {PAGE_SIZE}, 1")).await?;
         next = event.and_then(|event| event.number("Pos")).filter(|next| *next > offset);
     }
     Ok(pages)

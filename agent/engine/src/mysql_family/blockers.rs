@@ -11,7 +11,7 @@ use crate::error::EngineError;
 use crate::types::Writer;
 
 /// `ER_LOCK_WAIT_TIMEOUT`.
-const LOCKED: u16 = 1205;
+const LOCK_TIMEOUT: u16 = 1205;
 
 /// Every write and `LOCK TABLES … WRITE` holds the global intention lock, for which `read_only` waits.
 const MYSQL_WRITERS: &str = "SELECT t.PROCESSLIST_ID AS id, t.PROCESSLIST_USER AS user, t.PROCESSLIST_HOST AS host, \
@@ -28,11 +28,11 @@ const MARIADB_WRITES: &str = "info REGEXP '^(?s)(\\\\s|/\\\\*.*?\\\\*/|(--|#).*?
 /// See [`crate::traits::Replication::writers`].
 pub(crate) async fn writers(
     kind: EngineKind,
-    kept: &PersistentConnection,
+    connection: &PersistentConnection,
     deadline: Duration,
 ) -> Result<Vec<Writer>, EngineError> {
     let call = Call::new("list running writes", deadline);
-    let mut session = kept.lock(&call).await?;
+    let mut session = connection.lock(&call).await?;
     if kind == EngineKind::Mysql {
         let writer = |row: &Row| match row.flag("locks") {
             true => table_lock(&describe(row), row.text("db"), row.text("name")),
@@ -60,7 +60,7 @@ async fn mariadb_table_locks(session: &mut Session, call: &Call) -> Result<Vec<W
             identifier(name)
         );
         match session.run(call, &read).await {
-            Err(failed) if failed.number == LOCKED => locks.push(table_lock("a session", database, name)),
+            Err(failed) if failed.number == LOCK_TIMEOUT => locks.push(table_lock("a session", database, name)),
             Err(failed) if session.is_broken() => return Err(failed.into()),
             // The table may have been dropped since.
             _ => {}
@@ -70,9 +70,9 @@ async fn mariadb_table_locks(session: &mut Session, call: &Call) -> Result<Vec<W
 }
 
 /// See [`crate::traits::Replication::replay_blockers`]. Sessions with the oldest transactions are the suspects; without any, the longest idle.
-pub(crate) async fn of_replay(
+pub(crate) async fn replay_blockers(
     kind: EngineKind,
-    kept: &PersistentConnection,
+    connection: &PersistentConnection,
     deadline: Duration,
 ) -> Result<Vec<String>, EngineError> {
     let call = Call::new("find what blocks replay", deadline);
@@ -84,7 +84,7 @@ pub(crate) async fn of_replay(
            WHERE a.user = 'system user' AND (a.state LIKE 'Waiting for % lock' OR w.trx_state = 'LOCK WAIT')) \
          ORDER BY trx_started IS NULL, trx_started, time DESC LIMIT 3"
     );
-    let rows = kept.lock(&call).await?.rows(&call, &sql).await?;
+    let rows = connection.lock(&call).await?.rows(&call, &sql).await?;
     let any_transaction = rows.iter().any(|row| row.flag("in_transaction"));
     Ok(rows.iter().filter(|row| row.flag("in_transaction") == any_transaction).map(describe).collect())
 }

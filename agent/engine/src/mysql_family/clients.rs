@@ -15,11 +15,10 @@ pub(crate) const IS_CLIENT: &str = "user NOT IN ('system user', 'event_scheduler
 
 /// How long a running statement may take to send its reply.
 const REPLY_GRACE: Duration = Duration::from_millis(200);
-const POLL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// `ER_NO_SUCH_THREAD`: the session has ended by itself.
 const NO_SUCH_THREAD: u16 = 1094;
 
-/// The table that lists sessions.
 pub(crate) fn process_list(kind: EngineKind) -> &'static str {
     if kind == EngineKind::Mariadb { "information_schema.processlist" } else { "performance_schema.processlist" }
 }
@@ -28,17 +27,17 @@ pub(crate) fn process_list(kind: EngineKind) -> &'static str {
 ///
 /// `read_only` waits for commits, but not for their replies. A session is therefore closed once it is idle, or after a short grace.
 pub(crate) async fn close_after_reply(kind: EngineKind, session: &mut Session, call: &Call) -> Result<(), EngineError> {
-    let grace = call.within(REPLY_GRACE.min(call.left() / 2));
+    let grace = call.within(REPLY_GRACE.min(call.remaining() / 2));
     let list = format!("SELECT id, command FROM {} WHERE {IS_CLIENT}", process_list(kind));
     let mut clients = session.rows(call, &list).await?;
     loop {
-        let is_late = grace.left().is_zero();
+        let is_late = grace.remaining().is_zero();
         let (idle, busy): (Vec<_>, Vec<_>) = clients.iter().partition(|row| is_late || row.text("command") == "Sleep");
         kill(kind, session, call, idle.iter().filter_map(|row| row.number("id")).collect()).await?;
         if busy.is_empty() {
             return Ok(());
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         // Only these: pools reconnect at once, and would keep the loop going.
         let ids = busy.iter().map(|row| row.text("id")).collect::<Vec<_>>().join(", ");
         clients = session.rows(call, &format!("{list} AND id IN ({ids})")).await?;

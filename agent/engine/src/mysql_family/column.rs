@@ -17,7 +17,6 @@ pub(crate) struct Columns {
     pub(crate) is_versioned: bool,
 }
 
-/// One column.
 #[derive(Clone, Debug)]
 pub(crate) struct Column {
     pub(crate) name: String,
@@ -29,16 +28,16 @@ pub(crate) struct Column {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Written as it is.
+    /// Printed exactly.
     Number,
-    /// A number behind its name: ENUM, SET, BIT.
+    /// Stored as a number: ENUM, SET, BIT.
     Ordinal,
     /// Not exact as text.
     Float,
     Double,
     /// As text, in the session's time zone.
     Time,
-    /// By its bytes.
+    /// Read as bytes.
     Text,
     Bytes,
     Vector,
@@ -84,8 +83,6 @@ impl Columns {
         )
     }
 }
-
-// === impl Column ===
 
 impl Column {
     /// From `information_schema.COLUMNS`. `None` for a virtual column, and for a transaction ID, which is local to a server.
@@ -145,12 +142,12 @@ impl Column {
         format!("IFNULL({value}, 'N')")
     }
 
-    /// Whether rows can be walked by it.
-    pub(crate) fn orders(&self) -> bool {
+    /// Whether a scan can page through the rows by this column.
+    pub(crate) fn is_orderable(&self) -> bool {
         !matches!(self.kind, Kind::Float | Kind::Double | Kind::Vector)
     }
 
-    /// Its value as [`Column::literal`] takes it.
+    /// An expression for the column's value, in the form that [`Column::literal`] accepts.
     pub(crate) fn key(&self) -> String {
         let name = identifier(&self.name);
         match self.kind {
@@ -160,12 +157,12 @@ impl Column {
         }
     }
 
-    /// A value from a key, to be compared with the column. `None`: it is none of this column's.
+    /// The SQL literal for a key value. `None` if the value is invalid for this column.
     pub(crate) fn literal(&self, value: &str) -> Option<String> {
         let hex = || value.bytes().all(|byte| byte.is_ascii_hexdigit()).then(|| format!("X'{value}'"));
-        let number = || value.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'-' | b'.'));
+        let is_number = || value.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'-' | b'.'));
         match self.kind {
-            Kind::Number | Kind::Ordinal => (!value.is_empty() && number()).then(|| value.to_owned()),
+            Kind::Number | Kind::Ordinal => (!value.is_empty() && is_number()).then(|| value.to_owned()),
             // The column's collation wins over the literal's.
             Kind::Text => hex().map(|hex| format!("_{} {hex}", self.character_set)),
             Kind::Bytes => hex(),
@@ -175,12 +172,13 @@ impl Column {
     }
 }
 
-/// Rows behind a key, or up to it: columns with their literals. Written out, for rows in parentheses are not looked up by an index.
-pub(crate) fn compare(key: &[(String, String)], behind: bool) -> String {
-    let (less, last) = if behind { (">", ">") } else { ("<", "<=") };
+/// A condition for the rows after `key`, or up to and including it. `key` pairs columns with literals. The comparison is
+/// expanded, because a row constructor would not use an index.
+pub(crate) fn key_condition(key: &[(String, String)], after: bool) -> String {
+    let (strict, last) = if after { (">", ">") } else { ("<", "<=") };
     let alternatives = key.iter().enumerate().map(|(index, (column, value))| {
         let mut terms: Vec<String> = key[..index].iter().map(|(column, value)| format!("{column} = {value}")).collect();
-        let sign = if index + 1 == key.len() { last } else { less };
+        let sign = if index + 1 == key.len() { last } else { strict };
         terms.push(format!("{column} {sign} {value}"));
         format!("({})", terms.join(" AND "))
     });
@@ -197,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_stays_a_value_whatever_is_in_it() {
+    fn key_values_cannot_inject_sql() {
         assert_eq!(column("varchar", "latin1").literal("E4"), Some("_latin1 X'E4'".to_owned()));
         assert_eq!(column("varchar", "latin1").literal("' OR 1"), None);
         assert_eq!(column("int", "").literal("-7"), Some("-7".to_owned()));
@@ -209,7 +207,7 @@ mod tests {
     #[test]
     fn keys_of_several_columns_are_compared_from_left_to_right() {
         let key = [("a".to_owned(), "1".to_owned()), ("b".to_owned(), "2".to_owned())];
-        assert_eq!(compare(&key, true), "((a > 1) OR (a = 1 AND b > 2))");
-        assert_eq!(compare(&key, false), "((a < 1) OR (a = 1 AND b <= 2))");
+        assert_eq!(key_condition(&key, true), "((a > 1) OR (a = 1 AND b > 2))");
+        assert_eq!(key_condition(&key, false), "((a < 1) OR (a = 1 AND b <= 2))");
     }
 }

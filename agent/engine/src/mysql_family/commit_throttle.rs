@@ -6,84 +6,90 @@
 use std::time::Duration;
 
 use regent_core::EngineKind;
-use regent_core::server_settings::plain_name;
+use regent_core::server_settings::canonical_name;
 use tokio::sync::Mutex;
 
 use super::session::{Call, PersistentConnection};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 
-/// More commits than ever wait together, and no number that a person would choose.
-const MARK: u64 = 99_997;
+/// More commits than ever wait together, and a number that no user would choose.
+const MARKER: u64 = 99_997;
 
-/// The delay of one server.
 pub(crate) struct CommitThrottle {
-    /// Of the number of commits, and of the time in µs.
+    /// The variables for the commit count and for the delay in µs.
     names: [&'static str; 2],
-    known: Mutex<ThrottleState>,
+    state: Mutex<ThrottleState>,
 }
 
-/// What is people's of the two, and what Regent's.
+/// Distinguishes the user's values of the two variables from Regent's.
 struct ThrottleState {
-    /// What people have set, as SQL: by the server's settings, until it was seen.
-    own: [String; 2],
-    /// The time that this agent has set, and the one before: it may not have been taken.
-    set: Vec<u64>,
+    /// The user's values, as SQL. They come from the configuration until they are read from the server.
+    user_values: [String; 2],
+    /// The last delay that this agent set, and the previous one, in case the last did not take effect.
+    own_delays: Vec<u64>,
 }
-
-// === impl ThrottleState ===
 
 impl ThrottleState {
-    /// Notes what people have set, also while the brake is on; which of the two are Regent's.
-    fn see(&mut self, commits: u64, us: u64) -> [bool; 2] {
-        let is_marked = commits == MARK;
-        let is_ours = [is_marked, if self.set.is_empty() { is_marked } else { self.set.contains(&us) }];
-        for ((own, seen), _) in self.own.iter_mut().zip([commits, us]).zip(is_ours).filter(|(_, is_ours)| !is_ours) {
-            *own = seen.to_string();
+    /// Records the user's values, even while throttling. Returns whether Regent has set each variable.
+    fn observe(&mut self, commits: u64, us: u64) -> [bool; 2] {
+        let is_marked = commits == MARKER;
+        let is_ours = [is_marked, if self.own_delays.is_empty() { is_marked } else { self.own_delays.contains(&us) }];
+        for ((user_values, value), _) in
+            self.user_values.iter_mut().zip([commits, us]).zip(is_ours).filter(|(_, is_ours)| !is_ours)
+        {
+            *user_values = value.to_string();
         }
         is_ours
     }
 }
 
-// === impl CommitThrottle ===
-
 impl CommitThrottle {
-    pub(crate) fn of(kind: EngineKind, config: &Config) -> Self {
+    pub(crate) fn new(kind: EngineKind, config: &Config) -> Self {
         let names = match kind {
             EngineKind::Mariadb => ["binlog_commit_wait_count", "binlog_commit_wait_usec"],
             _ => ["binlog_group_commit_sync_no_delay_count", "binlog_group_commit_sync_delay"],
         };
-        Self { names, known: Mutex::new(ThrottleState { own: names.map(|name| given(config, name)), set: Vec::new() }) }
+        Self {
+            names,
+            state: Mutex::new(ThrottleState { user_values: names.map(|name| configured(config, name)), own_delays: Vec::new() }),
+        }
     }
 
     /// See [`crate::traits::BinlogReplication::delay_commits`].
-    pub(crate) async fn set(&self, kept: &PersistentConnection, delay: Duration, call: &Call) -> Result<(), EngineError> {
-        let mut session = kept.lock(call).await?;
-        let (mut known, [count, time]) = (self.known.lock().await, self.names);
+    pub(crate) async fn set(&self, connection: &PersistentConnection, delay: Duration, call: &Call) -> Result<(), EngineError> {
+        let mut session = connection.lock(call).await?;
+        let (mut state, [count, time]) = (self.state.lock().await, self.names);
         let row = session.row(call, &format!("SELECT @@GLOBAL.{count} AS commits, @@GLOBAL.{time} AS us")).await?;
         let Some((commits, before)) = row.and_then(|row| row.number("commits").zip(row.number("us"))) else {
             return Err(call.error(Fault::Server, "the server did not report its commit delay"));
         };
-        let is_ours = known.see(commits, before);
-        // The mark comes first and goes last.
+        let is_ours = state.observe(commits, before);
+        // The marker is set first and removed last.
         if delay.is_zero() {
             if is_ours.contains(&true) {
-                session.run(call, &format!("SET GLOBAL {time} = {}, GLOBAL {count} = {}", known.own[1], known.own[0])).await?;
+                session
+                    .run(
+                        call,
+                        &format!("SET GLOBAL {time} = {}, GLOBAL {count} = {}", state.user_values[1], state.user_values[0]),
+                    )
+                    .await?;
             }
-            known.set.clear();
+            state.own_delays.clear();
             return Ok(());
         }
-        // MySQL waits in tenths of it.
+        // MySQL waits in steps of a tenth of the delay.
         let us = u64::try_from(delay.as_micros().next_multiple_of(10)).unwrap_or(u64::MAX);
-        known.set = if is_ours[1] { vec![before, us] } else { vec![us] };
-        Ok(session.run(call, &format!("SET GLOBAL {count} = {MARK}, GLOBAL {time} = {us}")).await?)
+        state.own_delays = if is_ours[1] { vec![before, us] } else { vec![us] };
+        Ok(session.run(call, &format!("SET GLOBAL {count} = {MARKER}, GLOBAL {time} = {us}")).await?)
     }
 }
 
-/// The number that people have given in the server's settings, or the server's own.
-fn given(config: &Config, name: &str) -> String {
-    let given = config.server_settings.iter().rfind(|(given, _)| plain_name(given).trim_start_matches("loose_") == name);
-    given
+/// The user's configured value, or `DEFAULT`.
+fn configured(config: &Config, name: &str) -> String {
+    let setting =
+        config.server_settings.iter().rfind(|(setting, _)| canonical_name(setting).trim_start_matches("loose_") == name);
+    setting
         .and_then(|(_, value)| value.trim().parse::<u64>().ok())
         .map_or_else(|| "DEFAULT".to_owned(), |number| number.to_string())
 }
@@ -94,8 +100,8 @@ mod tests {
     use crate::config::tests::config;
 
     #[test]
-    fn a_delay_that_another_agent_has_left_gives_way_to_the_servers_settings() {
-        let brake = CommitThrottle::of(EngineKind::Mysql, &config(&[("loose-binlog-group-commit-sync-delay", "500")]));
-        assert_eq!(brake.known.into_inner().own, ["DEFAULT", "500"]);
+    fn configured_values_replace_a_delay_left_by_another_agent() {
+        let throttle = CommitThrottle::new(EngineKind::Mysql, &config(&[("loose-binlog-group-commit-sync-delay", "500")]));
+        assert_eq!(throttle.state.into_inner().user_values, ["DEFAULT", "500"]);
     }
 }

@@ -11,94 +11,96 @@ use tokio::sync::Mutex;
 use super::session::{Call, PersistentConnection};
 use crate::error::{EngineError, Fault};
 
-/// The first step: for replicas that come back into full pools, and some clients that are faster.
+/// The first increase: enough for the returning replicas, and for some clients that connect before them.
 const STEP: u64 = 16;
-/// Each connection costs memory: the limit grows to this many times what people have set.
-const TIMES: u64 = 2;
-/// The servers' own bound.
-const MOST: u64 = 100_000;
+/// Each connection costs memory, so the limit grows only to this multiple of the user's value.
+const MAX_FACTOR: u64 = 2;
+/// The largest `max_connections` that the servers accept.
+const SERVER_MAX: u64 = 100_000;
 
-/// The limit, where it is raised.
 pub(crate) struct ConnectionReserve {
-    /// Where the server counts whom it turns away.
-    refused: &'static str,
-    known: Mutex<ReserveState>,
+    /// The status variable that counts refused connections.
+    counter: &'static str,
+    state: Mutex<ReserveState>,
 }
 
 #[derive(Default)]
 struct ReserveState {
-    raised: Option<Raised>,
-    /// So many were refused by the last look, since when somebody stands outside.
+    raised: Option<RaisedLimit>,
+    /// The counter's value at the last poll. `None` while all replicas are connected.
     refused: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Raised {
-    /// What people have set.
-    own: u64,
-    /// What it was raised to. If the server says otherwise, somebody has changed it since, or the server is another run.
+struct RaisedLimit {
+    /// The user's `max_connections`.
+    original: u64,
+    /// If the server reports another value, a user has changed it or the server has restarted.
     to: u64,
 }
 
-// === impl ConnectionReserve ===
-
 impl ConnectionReserve {
-    pub(crate) fn of(kind: EngineKind) -> Self {
-        // MariaDB has the other name, too, and never counts there: only together with all others that do not get in.
-        let refused = if kind == EngineKind::Mariadb { "Aborted_connects" } else { "Connection_errors_max_connections" };
-        Self { refused, known: Mutex::default() }
+    pub(crate) fn new(kind: EngineKind) -> Self {
+        // MariaDB also has MySQL's counter, but never increments it. It counts refusals only among all aborted connections.
+        let counter = if kind == EngineKind::Mariadb { "Aborted_connects" } else { "Connection_errors_max_connections" };
+        Self { counter, state: Mutex::default() }
     }
 
     /// See [`crate::traits::BinlogReplication::keep_places`].
-    pub(crate) async fn keep(&self, kept: &PersistentConnection, outside: usize, call: &Call) -> Result<(), EngineError> {
-        let mut known = self.known.lock().await;
-        if outside == 0 {
-            known.refused = None;
-            if known.raised.is_none() {
+    pub(crate) async fn adjust(
+        &self,
+        connection: &PersistentConnection,
+        disconnected: usize,
+        call: &Call,
+    ) -> Result<(), EngineError> {
+        let mut state = self.state.lock().await;
+        if disconnected == 0 {
+            state.refused = None;
+            if state.raised.is_none() {
                 return Ok(());
             }
         }
-        let mut session = kept.lock(call).await?;
-        let look = format!(
+        let mut session = connection.lock(call).await?;
+        let sql = format!(
             "SELECT @@GLOBAL.max_connections AS most; SHOW GLOBAL STATUS WHERE Variable_name IN ('Threads_connected', '{}')",
-            self.refused
+            self.counter
         );
-        let rows = session.rows(call, &look).await?;
+        let rows = session.rows(call, &sql).await?;
         let count = |name: &str| rows.iter().find(|row| row.text("Variable_name") == name)?.number("Value");
-        let most = rows.iter().find_map(|row| row.number("most"));
-        let (Some(most), Some(taken), Some(refused)) = (most, count("Threads_connected"), count(self.refused)) else {
+        let limit = rows.iter().find_map(|row| row.number("most"));
+        let (Some(limit), Some(used), Some(refused)) = (limit, count("Threads_connected"), count(self.counter)) else {
             return Err(call.error(Fault::Server, "the server did not report its connection count"));
         };
-        // Else they stand outside for another reason.
-        let is_full = known.refused.replace(refused).is_some_and(|before| refused > before) && taken + outside as u64 >= most;
-        let own = known.raised.filter(|raised| raised.to == most).map_or(most, |raised| raised.own);
-        let next = match outside {
-            0 => own,
-            _ if is_full => more(own, most),
-            _ => most,
+        // Otherwise the replicas are disconnected for another reason.
+        let is_full =
+            state.refused.replace(refused).is_some_and(|before| refused > before) && used + disconnected as u64 >= limit;
+        let original = state.raised.filter(|raised| raised.to == limit).map_or(limit, |raised| raised.original);
+        let next = match disconnected {
+            0 => original,
+            _ if is_full => next_limit(original, limit),
+            _ => limit,
         };
-        if next != most {
+        if next != limit {
             session.run(call, &format!("SET GLOBAL max_connections = {next}")).await?;
-            if next > own {
+            if next > original {
                 tracing::warn!(
-                    own,
+                    original,
                     now = next,
                     "Clients use all connection slots and a replica has none: raising max_connections temporarily"
                 );
             } else {
-                tracing::info!(own, "All replicas are connected: max_connections is restored");
+                tracing::info!(original, "All replicas are connected: max_connections is restored");
             }
         }
-        known.raised = (next != own).then_some(Raised { own, to: next });
+        state.raised = (next != original).then_some(RaisedLimit { original, to: next });
         Ok(())
     }
 }
 
-/// The next limit after `most`, where people have set `own`.
-fn more(own: u64, most: u64) -> u64 {
-    // Twice as many more each time.
-    let highest = (own * TIMES + STEP).min(MOST);
-    (most + (most - own).max(STEP)).min(highest).max(most)
+fn next_limit(original: u64, limit: u64) -> u64 {
+    // The surplus doubles each time.
+    let highest = (original * MAX_FACTOR + STEP).min(SERVER_MAX);
+    (limit + (limit - original).max(STEP)).min(highest).max(limit)
 }
 
 #[cfg(test)]
@@ -106,8 +108,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_grows_in_steps_to_about_twice_what_people_have_set() {
-        assert_eq!([20, 36, 52, 56].map(|most| more(20, most)), [36, 52, 56, 56]);
-        assert_eq!(more(MOST, MOST), MOST);
+    fn limit_grows_in_steps_to_about_twice_the_users_value() {
+        assert_eq!([20, 36, 52, 56].map(|limit| next_limit(20, limit)), [36, 52, 56, 56]);
+        assert_eq!(next_limit(SERVER_MAX, SERVER_MAX), SERVER_MAX);
     }
 }

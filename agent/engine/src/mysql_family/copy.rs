@@ -20,14 +20,14 @@ use super::tokens;
 use crate::error::{EngineError, Fault};
 
 /// For one statement, or one row of a result.
-const STEP: Duration = Duration::from_secs(1800);
+const STEP_TIMEOUT: Duration = Duration::from_secs(1800);
 /// For a statement that reads a whole table before it answers.
-const SCAN: Duration = Duration::from_secs(2 * 24 * 3600);
+const SCAN_TIMEOUT: Duration = Duration::from_secs(2 * 24 * 3600);
 /// One session idles while the other side scans a table.
-const PATIENT: &str = "SET SESSION wait_timeout = 604800, net_write_timeout = 3600, lock_wait_timeout = 30, sql_quote_show_create = 1 \
+const COPY_SETUP: &str = "SET SESSION wait_timeout = 604800, net_write_timeout = 3600, lock_wait_timeout = 30, sql_quote_show_create = 1 \
     /*!80030 , show_gipk_in_create_table_and_information_schema = 1 */ /*M!100300 , idle_readonly_transaction_timeout = 0 */";
 /// Without join buffers the chunks of one row arrive together.
-const ROWS: &str = "SET SESSION character_set_results = binary \
+const ROWS_SETUP: &str = "SET SESSION character_set_results = binary \
     /*!80000 , optimizer_switch = 'block_nested_loop=off' */ /*M!100000 , join_cache_level = 0 */";
 
 /// Follows a table's name in `FROM`. A user can put a view under that name at any time, and the server refuses an index hint on a
@@ -41,12 +41,13 @@ pub(crate) struct Source {
     pub(crate) rows: Session,
 }
 
+/// A new deadline for one statement or row.
 pub(crate) fn step() -> Call {
-    Call::new("copy", STEP)
+    Call::new("copy", STEP_TIMEOUT)
 }
 
 fn scan() -> Call {
-    Call::new("copy", SCAN)
+    Call::new("copy", SCAN_TIMEOUT)
 }
 
 pub(crate) fn qualified(database: &str, name: &str) -> String {
@@ -70,8 +71,8 @@ pub(crate) async fn tables(session: &mut Session, database: &str) -> Result<Vec<
 
 impl Source {
     pub(crate) async fn connect(target: &Target) -> Result<Self, EngineError> {
-        let target = target.clone().with_setup(PATIENT);
-        Ok(Self { catalog: target.connect(&step()).await?, rows: target.with_setup(ROWS).connect(&step()).await? })
+        let target = target.clone().with_setup(COPY_SETUP);
+        Ok(Self { catalog: target.connect(&step()).await?, rows: target.with_setup(ROWS_SETUP).connect(&step()).await? })
     }
 
     /// Takes the snapshot that every table is read in.
@@ -94,8 +95,8 @@ impl Source {
     /// Fills an empty table, and compares it. Returns the number of rows.
     pub(crate) async fn copy_rows(&mut self, table: &Table, sink: &mut Sink<'_>) -> Result<u64, EngineError> {
         let copied = match table.storage {
-            Storage::Elsewhere | Storage::Memory => Ok(0),
-            // A sequence is in no snapshot, so it may move on before it could be compared.
+            Storage::External | Storage::Memory => Ok(0),
+            // A snapshot does not cover a sequence, so it may advance before a comparison.
             Storage::Sequence => rows::copy(&mut self.rows, table, 1, sink).await.map(|()| 0),
             Storage::Rows => self.copy_and_compare(table, sink).await,
         };

@@ -1,4 +1,4 @@
-//! The first copy of a MySQL or MariaDB source server that gives no files away.
+//! The initial copy of a MySQL or MariaDB source server whose files cannot be cloned.
 //!
 //! A job starts a server on the new directory and gives it the source's system tables, empty. The agent then copies everything else
 //! into it ([`super::copy`]).
@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::{FusedFuture as _, FutureExt as _};
 use regent_core::EngineKind;
 use regent_core::versions::Version;
-use regent_supervisor::protocol::{Ask, Done, Job, Tool};
+use regent_supervisor::protocol::{Job, Rpc, RpcReply, Tool};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::copy::{Program, ProgramKind, Sink, Source, Table, names, step};
@@ -19,74 +19,73 @@ use crate::error::{EngineError, Fault, last_lines};
 use crate::error_text::without_values;
 use crate::host::Host;
 
-pub(crate) const DOING: &str = "copy the source server";
-/// Questions.
-pub(crate) const ASKS: Duration = Duration::from_secs(60);
+pub(crate) const ACTION: &str = "copy the source server";
+pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// For the new server to start and to get its system tables.
-const STARTS: Duration = Duration::from_secs(1800);
+const START_TIMEOUT: Duration = Duration::from_secs(1800);
 /// For the whole copy. Each of its statements has a deadline of its own.
-const LONGEST: Duration = Duration::from_secs(30 * 24 * 3600);
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const JOB_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The job's last statement. It tells the agent that the system tables are there.
 pub(crate) const READY: &str = "CREATE DATABASE regent_ready;\n";
-/// Room beside the rows themselves: redo log, undo growth. Bytes.
-const SPARE: u64 = 256 << 20;
+/// Disk space for the redo log and undo growth.
+const SPARE_BYTES: u64 = 256 << 20;
 
-/// Tables of the database `mysql` that describe one server, or come as statements. All others come along: accounts, time zones, and those
-/// that people or a provider have made there, whose changes are in the log.
-pub(crate) const STAY_BEHIND: &str = "^((general|slow)_log.*|(gtid|help|ndb|replication|slave|spider|wsrep)_.*|(engine|server)_cost|\
+/// Tables in `mysql` that are specific to one server, or are recreated by statements. All others are copied: accounts, time
+/// zones, and any tables of users or providers, whose changes are binlogged.
+pub(crate) const SKIPPED_TABLES: &str = "^((general|slow)_log.*|(gtid|help|ndb|replication|slave|spider|wsrep)_.*|(engine|server)_cost|\
     (innodb_index|innodb_table|column|index|table)_stats|event|proc|host|transaction_registry)$";
 
-/// The versions of the member's own program and of the server outside, which says `outside`; `None` where one does not tell.
+/// The versions of the local binary and of the source server, whose version string is `source`. `None` if either is unknown.
 ///
 /// # Errors
-/// The one takes no dump of the other.
-pub(crate) async fn versions(
+/// The local version cannot load the source's dump.
+pub(crate) async fn check_versions(
     host: &dyn Host,
     kind: EngineKind,
-    outside: &str,
+    source: &str,
 ) -> Result<Option<(Version, Version)>, EngineError> {
     let (tool, later) = match kind {
         EngineKind::Mariadb => (Tool::Mariadbd, "a later one"),
         _ => (Tool::Mysqld, "the next one"),
     };
     let args = ["--no-defaults", "--version"].map(str::to_owned).to_vec();
-    let timeout_ms = u64::try_from(ASKS.as_millis()).unwrap_or(u64::MAX);
+    let timeout_ms = u64::try_from(QUERY_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
     let job = Job::Tool { tool, args, env: Vec::new(), secrets: Vec::new(), stdout: None, stdin: None, timeout_ms };
-    let said = match host.ask(Ask::Run(job), ASKS * 2).await? {
-        Done::JobDone { code: 0, tail } => tail,
-        // Whatever is wrong with it shows when it is started.
+    let output = match host.ask(Rpc::Run(job), QUERY_TIMEOUT * 2).await? {
+        RpcReply::JobDone { code: 0, tail } => tail,
+        // Starting the binary will reveal any problem with it.
         _ => return Ok(None),
     };
-    let Some((own, old)) = Version::of(&said).zip(Version::of(outside)) else { return Ok(None) };
+    let Some((own, old)) = Version::of(&output).zip(Version::of(source)) else { return Ok(None) };
     if own.reads_dump_of(old, kind) {
         return Ok(Some((own, old)));
     }
-    let (own, old) = (own.shown(kind), old.shown(kind));
+    let (own, old) = (own.display(kind), old.display(kind));
     let detail =
         format!("the source server is {old}, and this member's binary is {own}: install the same major version here, or {later}");
-    Err(EngineError::new(DOING, Fault::Refused, detail))
+    Err(EngineError::new(ACTION, Fault::Refused, detail))
 }
 
-/// Whether a complete copy lies there already, whose swap was interrupted when the old data were gone.
+/// Whether a complete copy exists already, because its swap was interrupted after the old data were removed.
 ///
 /// # Errors
-/// There is none, and no room for one of `bytes`.
-pub(crate) async fn is_there(host: &dyn Host, bytes: u64) -> Result<bool, EngineError> {
-    let free = match host.ask(Ask::Run(Job::Inspect), ASKS).await? {
-        Done::Inspected { empty: true, has_new: true, .. } => return Ok(true),
-        Done::Inspected { free_bytes, .. } => free_bytes,
-        other => return Err(EngineError::new(DOING, Fault::Tool, format!("unexpected reply: {other:?}"))),
+/// There is no copy, and too little disk space for one of `bytes`.
+pub(crate) async fn copy_exists(host: &dyn Host, bytes: u64) -> Result<bool, EngineError> {
+    let free = match host.ask(Rpc::Run(Job::Inspect), QUERY_TIMEOUT).await? {
+        RpcReply::Inspected { empty: true, has_new: true, .. } => return Ok(true),
+        RpcReply::Inspected { free_bytes, .. } => free_bytes,
+        other => return Err(EngineError::new(ACTION, Fault::Tool, format!("unexpected reply: {other:?}"))),
     };
-    let needed = bytes + bytes / 5 + SPARE;
+    let needed = bytes + bytes / 5 + SPARE_BYTES;
     if free < needed {
         let detail = format!("the copy needs {} MiB, {} MiB are free", needed >> 20, free >> 20);
-        return Err(EngineError::new(DOING, Fault::DiskFull, detail));
+        return Err(EngineError::new(ACTION, Fault::DiskFull, detail));
     }
     Ok(false)
 }
 
-/// The statement that tells where the binary log of a server of `version` ends: MySQL has another name for it from 8.2 on.
+/// The statement that shows the current binlog position. MySQL renamed it in 8.2.
 pub(crate) fn log_status(kind: EngineKind, version: &str) -> &'static str {
     let is_renamed = kind == EngineKind::Mysql && Version::of(version).is_some_and(|version| version >= Version(8, 2, 0));
     if is_renamed { "SHOW BINARY LOG STATUS" } else { "SHOW MASTER STATUS" }
@@ -99,12 +98,12 @@ pub(crate) async fn size(session: &mut Session, call: &Call, kind: EngineKind) -
     Ok(session.row(call, &sql).await?.and_then(|row| row.number("bytes")).unwrap_or(0))
 }
 
-/// The dump program's arguments for the definitions of the system tables, without [`STAY_BEHIND`].
+/// The dump program's arguments for the definitions of the system tables, without [`SKIPPED_TABLES`].
 pub(crate) async fn system_tables(session: &mut Session) -> Result<Vec<String>, EngineError> {
     // MariaDB's `user` is a view.
     let others = format!(
         "SELECT CONCAT('--ignore-table=mysql.', TABLE_NAME) FROM information_schema.TABLES WHERE TABLE_SCHEMA = 'mysql' \
-         AND (TABLE_TYPE = 'VIEW' OR TABLE_NAME REGEXP '{STAY_BEHIND}')"
+         AND (TABLE_TYPE = 'VIEW' OR TABLE_NAME REGEXP '{SKIPPED_TABLES}')"
     );
     let mut args = names(session, &others).await?;
     args.extend(
@@ -124,44 +123,44 @@ pub(crate) async fn system_tables(session: &mut Session) -> Result<Vec<String>, 
     Ok(args)
 }
 
-/// An option file by which the dump program, or the client that reads the dump, gets in.
-pub(crate) fn login_file((user, password): (&str, &Secret), (host, port): (&str, u16), more: &str) -> String {
+/// An option file with the login for the dump tool, or for the client that loads the dump.
+pub(crate) fn login_file((user, password): (&str, &Secret), (host, port): (&str, u16), extra: &str) -> String {
     let quoted = |text: &str| format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"));
     let (user, password, host) = (quoted(user), quoted(password.reveal()), quoted(host));
     format!(
-        "[client]\nuser={user}\npassword={password}\nhost={host}\nport={port}\nprotocol=tcp\ndefault-character-set=utf8mb4\n{more}"
+        "[client]\nuser={user}\npassword={password}\nhost={host}\nport={port}\nprotocol=tcp\ndefault-character-set=utf8mb4\n{extra}"
     )
 }
 
 /// Connects to the new server once the job has run [`READY`].
-pub(crate) async fn connect_when_ready(reader: &Target) -> Result<Sink<'static>, EngineError> {
-    let until = Instant::now() + STARTS;
+pub(crate) async fn connect_when_ready(loader: &Target) -> Result<Sink<'static>, EngineError> {
+    let until = Instant::now() + START_TIMEOUT;
     loop {
         let attempt = async {
-            let mut sink = Sink::connect(reader, None).await?;
+            let mut sink = Sink::connect(loader, None).await?;
             sink.run("DROP DATABASE regent_ready").await.map(|()| sink)
         };
         match attempt.await {
-            Err(_) if Instant::now() < until => sleep(LOOK_AGAIN).await,
+            Err(_) if Instant::now() < until => sleep(POLL_INTERVAL).await,
             result => return result,
         }
     }
 }
 
-/// Copies and compares the rows of the system tables, and all databases but `left_out`, an SQL list.
+/// Copies and compares the rows of the system tables, and all databases except `excluded`, an SQL list.
 ///
 /// Returns the views, which the caller creates with [`create_programs`].
-pub(crate) async fn copy_server(source: &mut Source, sink: &mut Sink<'_>, left_out: &str) -> Result<Vec<Program>, EngineError> {
-    let databases = format!("SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME NOT IN {left_out}");
+pub(crate) async fn copy_server(source: &mut Source, sink: &mut Sink<'_>, excluded: &str) -> Result<Vec<Program>, EngineError> {
+    let databases = format!("SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME NOT IN {excluded}");
     // Sequences first, because a table may use one of another database.
     let tables = format!(
         "SELECT TABLE_SCHEMA AS db, TABLE_NAME AS name FROM information_schema.TABLES WHERE TABLE_TYPE NOT LIKE '%VIEW' \
-         AND (TABLE_SCHEMA NOT IN {left_out} OR TABLE_SCHEMA = 'mysql' AND TABLE_NAME NOT REGEXP '{STAY_BEHIND}') \
+         AND (TABLE_SCHEMA NOT IN {excluded} OR TABLE_SCHEMA = 'mysql' AND TABLE_NAME NOT REGEXP '{SKIPPED_TABLES}') \
          ORDER BY TABLE_SCHEMA <> 'mysql', TABLE_TYPE <> 'SEQUENCE', 1, 2"
     );
     let tables = source.catalog.rows(&step(), &tables).await?;
     let mut programs = Program::read_all(&mut source.catalog, "mysql").await?;
-    // The job brings the others. A trigger must not fire while rows are copied.
+    // The job creates the other programs. A trigger must not fire while rows are copied.
     programs.retain(|program| program.kind == ProgramKind::Trigger);
     for database in names(&mut source.catalog, &databases).await? {
         let options = source.database_options(&database).await?;
@@ -171,7 +170,7 @@ pub(crate) async fn copy_server(source: &mut Source, sink: &mut Sink<'_>, left_o
     let mut rows = 0;
     for listed in &tables {
         let table = Table::read(&mut source.catalog, listed.text("db"), listed.text("name")).await?;
-        sink.enter(&table.database).await?;
+        sink.use_database(&table.database).await?;
         rows += if table.database == "mysql" {
             sink.run(&format!("DELETE FROM {}", identifier(&table.name))).await?;
             source.copy_rows(&table, sink).await?
@@ -189,22 +188,22 @@ pub(crate) async fn create_programs(programs: Vec<Program>, sink: &mut Sink<'_>)
     Program::create_all(programs, sink).await?.pop().map_or(Ok(()), |(program, reason)| Err(reason.about(program)))
 }
 
-/// A locked account in the place of a definer.
+/// A locked placeholder account for a definer.
 ///
-/// `CREATE VIEW` checks the definers of what the view reads, and the server has not loaded the copied accounts by then.
-/// A stand-in lasts only in its memory, because the source's rows replace the stand-in's.
-pub(crate) struct StandIn {
+/// `CREATE VIEW` checks the definers of what the view reads, before the server has loaded the copied accounts. A placeholder
+/// lasts only in the server's memory, because the source's grant rows replace its own.
+pub(crate) struct Placeholder {
     pub(crate) account: String,
     pub(crate) create: [String; 2],
 }
 
 /// For the definers of the source's views and routines.
-pub(crate) async fn stand_ins(source: &mut Session, left_out: &str) -> Result<Vec<StandIn>, EngineError> {
+pub(crate) async fn placeholders(source: &mut Session, excluded: &str) -> Result<Vec<Placeholder>, EngineError> {
     let definers = format!(
-        "SELECT DEFINER FROM information_schema.VIEWS WHERE TABLE_SCHEMA NOT IN {left_out} \
-         UNION SELECT DEFINER FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA NOT IN {left_out}"
+        "SELECT DEFINER FROM information_schema.VIEWS WHERE TABLE_SCHEMA NOT IN {excluded} \
+         UNION SELECT DEFINER FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA NOT IN {excluded}"
     );
-    let stand_in = |definer: &String| {
+    let placeholder = |definer: &String| {
         let (kind, account, options) = match definer.rsplit_once('@').unwrap_or((definer, "")) {
             (role, "") => ("ROLE", literal(role), ""),
             // The password only satisfies a validation plugin.
@@ -213,60 +212,60 @@ pub(crate) async fn stand_ins(source: &mut Session, left_out: &str) -> Result<Ve
             }
         };
         let grant = format!("GRANT SELECT, EXECUTE, SHOW VIEW ON *.* TO {account}");
-        StandIn { create: [format!("CREATE {kind} IF NOT EXISTS {account} {options}"), grant], account }
+        Placeholder { create: [format!("CREATE {kind} IF NOT EXISTS {account} {options}"), grant], account }
     };
-    Ok(names(source, &definers).await?.iter().map(stand_in).collect())
+    Ok(names(source, &definers).await?.iter().map(placeholder).collect())
 }
 
-/// Runs `job`, whose server is `reader`, and beside it `fill`, which shuts that server down. `bytes` is the size of the source.
+/// Runs `job`, which starts the server `loader`, concurrently with `load`, which shuts it down. `bytes` is the source's size.
 pub(crate) async fn run<T>(
     host: &dyn Host,
     job: Job,
-    (reader, kind, bytes): (&Target, EngineKind, u64),
-    fill: impl Future<Output = Result<T, EngineError>>,
+    (loader, kind, bytes): (&Target, EngineKind, u64),
+    load: impl Future<Output = Result<T, EngineError>>,
 ) -> Result<T, EngineError> {
     let job = async {
-        match host.ask(Ask::Run(job), LONGEST).await? {
-            Done::JobDone { code: 0, .. } => Ok(()),
-            Done::JobDone { code, tail } => {
+        match host.ask(Rpc::Run(job), JOB_TIMEOUT).await? {
+            RpcReply::JobDone { code: 0, .. } => Ok(()),
+            RpcReply::JobDone { code, tail } => {
                 tracing::error!(output = last_lines(&tail, 4), "The import failed");
                 // The client prints the failed statement before its error.
                 let error = tail.rfind("\nERROR ").map_or(&*tail, |start| &tail[start..]);
-                Err(EngineError::new(DOING, Fault::Tool, format!("exit code {code}: {}", without_values(&last_lines(error, 4)))))
+                Err(EngineError::new(ACTION, Fault::Tool, format!("exit code {code}: {}", without_values(&last_lines(error, 4)))))
             }
-            other => Err(EngineError::new(DOING, Fault::Tool, format!("unexpected reply: {other:?}"))),
+            other => Err(EngineError::new(ACTION, Fault::Tool, format!("unexpected reply: {other:?}"))),
         }
     };
     let mut job = std::pin::pin!(job.fuse());
     let result = tokio::select! {
-    both = futures_util::future::try_join(&mut job, fill) => both.map(|((), filled)| filled),
-    never = report(host, reader, kind, bytes) => match never {},
+    both = futures_util::future::try_join(&mut job, load) => both.map(|((), loaded)| loaded),
+    never = report_progress(host, loader, kind, bytes) => match never {},
     };
     if !job.is_terminated() {
-        let _cancelled = host.ask(Ask::CancelJob, ASKS).await;
-        let _ended = timeout(ASKS, job).await;
+        let _cancelled = host.ask(Rpc::CancelJob, QUERY_TIMEOUT).await;
+        let _ended = timeout(QUERY_TIMEOUT, job).await;
     }
-    result.map_err(|error| EngineError { doing: DOING, ..error })
+    result.map_err(|error| EngineError { doing: ACTION, ..error })
 }
 
-async fn report(host: &dyn Host, reader: &Target, kind: EngineKind, whole: u64) -> Infallible {
+async fn report_progress(host: &dyn Host, loader: &Target, kind: EngineKind, total: u64) -> Infallible {
     let mut last = 0;
     loop {
-        sleep(LOOK_AGAIN * 10).await;
-        let call = Call::new(DOING, ASKS);
-        // It may be busy, or not be there yet.
-        let Ok(mut session) = reader.connect(&call).await else { continue };
+        sleep(POLL_INTERVAL * 10).await;
+        let call = Call::new(ACTION, QUERY_TIMEOUT);
+        // The server may be busy, or not started yet.
+        let Ok(mut session) = loader.connect(&call).await else { continue };
         let bytes = size(&mut session, &call, kind).await.unwrap_or(last);
         if std::mem::replace(&mut last, bytes) != bytes {
-            host.progress(share(bytes, whole).min(0.98), &format!("{} of about {} MiB copied", bytes >> 20, whole >> 20));
+            host.progress(fraction(bytes, total).min(0.98), &format!("{} of about {} MiB copied", bytes >> 20, total >> 20));
         }
     }
 }
 
-/// 0..=1.
+/// The completed fraction, in 0..=1.
 #[expect(clippy::cast_precision_loss, reason = "a share for people")]
-pub(crate) fn share(copied: u64, whole: u64) -> f64 {
-    if whole == 0 { 0.0 } else { (copied as f64 / whole as f64).min(1.0) }
+pub(crate) fn fraction(copied: u64, total: u64) -> f64 {
+    if total == 0 { 0.0 } else { (copied as f64 / total as f64).min(1.0) }
 }
 
 #[cfg(test)]
@@ -274,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_stays_one_word() {
+    fn login_file_quotes_special_characters() {
         let text = login_file(("mover", &Secret::new("a\"b\\c#d")), ("old", 3306), "ssl-mode=REQUIRED\n");
         assert!(
             text.contains("\npassword=\"a\\\"b\\\\c#d\"\nhost=\"old\"\n") && text.ends_with("\nssl-mode=REQUIRED\n"),

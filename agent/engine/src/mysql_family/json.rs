@@ -7,13 +7,13 @@ use serde_json::value::RawValue;
 use super::session::literal;
 
 /// The types that print as strings.
-const LIKE_STRINGS: &str = "'DATE', 'TIME', 'DATETIME', 'TIMESTAMP', 'BIT', 'BLOB', 'OPAQUE'";
+const STRING_LIKE_TYPES: &str = "'DATE', 'TIME', 'DATETIME', 'TIMESTAMP', 'BIT', 'BLOB', 'OPAQUE'";
 
 /// An expression for a checksum of the text, and of the types that print as strings.
 ///
 /// The condition only saves time. It must not change the result, because server versions parse doubles differently.
 pub(crate) fn digest(column: &str) -> String {
-    let types = types(column, LIKE_STRINGS);
+    let types = types(column, STRING_LIKE_TYPES);
     format!("CRC32({column}) + IF({column} <> CAST(CAST({column} AS CHAR) AS JSON), CRC32({types}), CRC32('[null, null]'))")
 }
 
@@ -23,7 +23,7 @@ pub(crate) fn hints(column: &str) -> String {
     let parsed = format!("CAST({text} AS JSON)");
     format!(
         "IF({column} <> {parsed} OR JSON_STORAGE_SIZE({column}) <> JSON_STORAGE_SIZE({text}) OR {text} <> CAST({parsed} AS CHAR), {}, NULL)",
-        types(column, &format!("'DECIMAL', {LIKE_STRINGS}"))
+        types(column, &format!("'DECIMAL', {STRING_LIKE_TYPES}"))
     )
 }
 

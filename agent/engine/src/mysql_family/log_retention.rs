@@ -1,76 +1,81 @@
 //! Retains unarchived binlogs beyond their configured expiry.
 //!
 //! ```text
-//!   all is stored        binlog_expire_logs_seconds = as the settings say: the server removes old logs by itself
-//!   archiving fails      … = as long as that lasts, and an hour or two more, while the logs take no more than a third of the space
+//!   all is archived      binlog_expire_logs_seconds = as configured: the server purges old binlogs itself
+//!   archiving fails      … = the outage plus one or two hours, while the binlogs take at most a third of the space
 //! ```
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use regent_core::server_settings::plain_name;
+use regent_core::server_settings::canonical_name;
 
 use super::session::{Call, Session};
 use crate::config::Config;
 use crate::error::EngineError;
-use crate::log_retention::Stored;
+use crate::log_retention::ArchivedLog;
 
-/// What Regent starts its servers with.
-const USUAL: u64 = 86_400;
+/// The value that Regent starts its servers with.
+const DEFAULT_EXPIRY_S: u64 = 86_400;
 const HOUR: u64 = 3600;
-/// MariaDB knows no longer time: 99 days.
-const LONGEST: u64 = 99 * 86_400;
-/// By these seconds beyond the hour a value is known to be ours, by the next agent, too.
-const OURS: u64 = 7;
+/// MariaDB's maximum: 99 days.
+const MAX_EXPIRY_S: u64 = 99 * 86_400;
+/// Regent's values are this many seconds past a whole hour, so that any later agent recognizes them.
+const MARKER_S: u64 = 7;
 
-/// What people want, as it was found last; 0: it was never seen.
+/// The user's expiry in seconds, as last read from the server. 0 if it was never read.
 #[derive(Debug, Default)]
 pub(crate) struct ConfiguredExpiry(AtomicU64);
 
-/// Has the server keep what `stored` lacks. What people have set is changed for no other reason, and comes back.
-pub(crate) async fn keep(
+/// Makes the server retain binlogs that are not `archived`. The user's expiry is changed only for that, and is restored later.
+pub(crate) async fn retain(
     sql: &mut Session,
     call: &Call,
     config: &Config,
-    found: &ConfiguredExpiry,
-    stored: Option<&Stored>,
+    cache: &ConfiguredExpiry,
+    archived: Option<&ArchivedLog>,
 ) -> Result<(), EngineError> {
-    let now = sql.row(call, "SELECT @@GLOBAL.binlog_expire_logs_seconds AS now").await?.and_then(|row| row.number("now"));
-    // Kept for ever.
-    let Some(now) = now.filter(|now| *now > 0) else { return Ok(()) };
-    let is_ours = now % HOUR == OURS;
-    if !is_ours {
-        found.0.store(now, Ordering::Relaxed);
+    let current = sql.row(call, "SELECT @@GLOBAL.binlog_expire_logs_seconds AS now").await?.and_then(|row| row.number("now"));
+    // 0 keeps binlogs forever.
+    let Some(current) = current.filter(|current| *current > 0) else { return Ok(()) };
+    let is_raised = current % HOUR == MARKER_S;
+    if !is_raised {
+        cache.0.store(current, Ordering::Relaxed);
     }
-    let usual = Some(found.0.load(Ordering::Relaxed)).filter(|seen| *seen > 0).unwrap_or_else(|| told(&config.server_settings));
-    let mut wanted = stored.map_or(usual, |stored| wanted(usual, stored));
-    if let Some(stored) = stored.filter(|_| wanted > usual) {
+    let normal = Some(cache.0.load(Ordering::Relaxed))
+        .filter(|seconds| *seconds > 0)
+        .unwrap_or_else(|| configured(&config.server_settings));
+    let mut target = archived.map_or(normal, |archived| needed_expiry(normal, archived));
+    if let Some(archived) = archived.filter(|_| target > normal) {
         let logs = sql.rows(call, "SHOW BINARY LOGS").await?.iter().filter_map(|row| row.number("File_size")).sum();
-        if !stored.affords(logs) {
-            if is_ours {
+        if !archived.can_retain(logs) {
+            if is_raised {
                 tracing::error!(logs, "Releasing binary logs that are not archived: they would fill the volume");
             }
-            wanted = usual;
+            target = normal;
         }
     }
-    if now == wanted {
+    if current == target {
         return Ok(());
     }
-    tracing::info!(seconds = wanted, "Binary log retention changed");
-    Ok(sql.run(call, &format!("SET GLOBAL binlog_expire_logs_seconds = {wanted}")).await?)
+    tracing::info!(seconds = target, "Binary log retention changed");
+    Ok(sql.run(call, &format!("SET GLOBAL binlog_expire_logs_seconds = {target}")).await?)
 }
 
-/// How long the settings keep them, s.
-fn told(settings: &[(String, String)]) -> u64 {
-    let of = |wanted: &str| {
-        settings.iter().rfind(|(name, _)| plain_name(name) == wanted).and_then(|(_, value)| value.trim().parse::<u64>().ok())
+/// The configured expiry, in seconds.
+fn configured(settings: &[(String, String)]) -> u64 {
+    let get = |key: &str| {
+        settings.iter().rfind(|(name, _)| canonical_name(name) == key).and_then(|(_, value)| value.trim().parse::<u64>().ok())
     };
-    of("binlog_expire_logs_seconds").or_else(|| Some(of("expire_logs_days")? * 86_400)).filter(|told| *told > 0).unwrap_or(USUAL)
+    get("binlog_expire_logs_seconds")
+        .or_else(|| Some(get("expire_logs_days")? * 86_400))
+        .filter(|seconds| *seconds > 0)
+        .unwrap_or(DEFAULT_EXPIRY_S)
 }
 
-/// In whole hours, so that it is seldom changed.
-fn wanted(usual: u64, stored: &Stored) -> u64 {
-    let needed = stored.age.as_secs() + HOUR;
-    if needed <= usual { usual } else { (needed.next_multiple_of(HOUR) + HOUR).min(LONGEST - HOUR) + OURS }
+/// Rounded to whole hours, so that it rarely changes.
+fn needed_expiry(normal: u64, archived: &ArchivedLog) -> u64 {
+    let needed = archived.age.as_secs() + HOUR;
+    if needed <= normal { normal } else { (needed.next_multiple_of(HOUR) + HOUR).min(MAX_EXPIRY_S - HOUR) + MARKER_S }
 }
 
 #[cfg(test)]
@@ -82,23 +87,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logs_outlive_their_time_only_while_the_store_is_away_for_nearly_as_long() {
-        let away = |hours: u64| Stored {
+    fn expiry_is_extended_only_when_the_archive_lag_approaches_it() {
+        let lag = |hours: u64| ArchivedLog {
             position: Position::empty(EngineKind::Mysql),
             age: Duration::from_secs(hours * HOUR + 1),
             room: None,
         };
-        assert_eq!(wanted(USUAL, &away(0)), USUAL);
-        assert_eq!(wanted(USUAL, &away(22)), USUAL);
-        assert_eq!(wanted(USUAL, &away(23)), 26 * HOUR + OURS);
-        assert_eq!(wanted(USUAL, &away(24 * 365)), LONGEST - HOUR + OURS);
+        assert_eq!(needed_expiry(DEFAULT_EXPIRY_S, &lag(0)), DEFAULT_EXPIRY_S);
+        assert_eq!(needed_expiry(DEFAULT_EXPIRY_S, &lag(22)), DEFAULT_EXPIRY_S);
+        assert_eq!(needed_expiry(DEFAULT_EXPIRY_S, &lag(23)), 26 * HOUR + MARKER_S);
+        assert_eq!(needed_expiry(DEFAULT_EXPIRY_S, &lag(24 * 365)), MAX_EXPIRY_S - HOUR + MARKER_S);
     }
 
     #[test]
-    fn what_the_settings_say_counts_where_nobody_has_seen_the_server_before() {
-        let told = |name: &str, value: &str| told(&[(name.to_owned(), value.to_owned())]);
-        assert_eq!(told("binlog-expire-logs-seconds", "604800"), 604_800);
-        assert_eq!(told("expire_logs_days", "3"), 3 * 86_400);
-        assert_eq!(told("max_connections", "3"), USUAL);
+    fn configured_expiry_is_read_from_either_parameter() {
+        let expiry = |name: &str, value: &str| configured(&[(name.to_owned(), value.to_owned())]);
+        assert_eq!(expiry("binlog-expire-logs-seconds", "604800"), 604_800);
+        assert_eq!(expiry("expire_logs_days", "3"), 3 * 86_400);
+        assert_eq!(expiry("max_connections", "3"), DEFAULT_EXPIRY_S);
     }
 }

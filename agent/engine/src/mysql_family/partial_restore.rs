@@ -10,35 +10,36 @@ mod primary;
 
 use async_trait::async_trait;
 use plan::Plan;
-pub(crate) use primary::account;
-use primary::{Created, Primary};
+pub(crate) use primary::quote_grantee;
+use primary::{CreatedObjects, Primary};
 use regent_core::EngineKind;
 use tokio::sync::Mutex;
 
 use super::copy::{Program, ProgramKind, Sink, Source, Storage, names, qualified, step};
 use super::session::{Target, identifier, literal};
-use super::task_account::{READ, TaskAccount};
+use super::task_account::{READ_GRANTS, TaskAccount};
 use super::{copy, events};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::partial_restore::{Destination, Part, PartialRestore, Report, STAGING, Script, missing};
+use crate::partial_restore::{Destination, Part, PartialRestore, Report, STAGING, Script, not_found};
 
-const DOING: &str = "restore";
-const OPEN: &str = "SET GLOBAL read_only = OFF, GLOBAL max_allowed_packet = 1073741824";
+const ACTION: &str = "restore";
+const ENABLE_WRITES: &str = "SET GLOBAL read_only = OFF, GLOBAL max_allowed_packet = 1073741824";
 /// Reads the temporary server.
 const READER: TaskAccount<'_> = TaskAccount("regent_read", "127.0.0.1");
 /// Inserts the rows on MySQL, where the agent's account creates the definitions.
 const MYSQL_LOADER: TaskAccount<'_> = TaskAccount("regent_load", "127.0.0.1");
-const MYSQL_LOADS: [&str; 2] = ["SELECT, INSERT ON regent_restore.*", "SERVICE_CONNECTION_ADMIN, SESSION_VARIABLES_ADMIN ON *.*"];
+const LOADER_GRANTS: [&str; 2] =
+    ["SELECT, INSERT ON regent_restore.*", "SERVICE_CONNECTION_ADMIN, SESSION_VARIABLES_ADMIN ON *.*"];
 
 pub(crate) struct Restorer {
     kind: EngineKind,
-    own: Target,
-    created: Mutex<Created>,
+    local: Target,
+    created: Mutex<CreatedObjects>,
 }
 
-pub(crate) fn admin(kind: EngineKind, config: &Config) -> Target {
+pub(crate) fn admin_target(kind: EngineKind, config: &Config) -> Target {
     let target = Target::new("127.0.0.1", config.admin_port, "regent", &config.admin_password);
     if kind == EngineKind::Mariadb { target.without_tls() } else { target }
 }
@@ -46,21 +47,21 @@ pub(crate) fn admin(kind: EngineKind, config: &Config) -> Target {
 #[async_trait]
 impl PartialRestore for Restorer {
     async fn check_free(&self, part: &Part, into: &str) -> Result<(), EngineError> {
-        Primary::connect(self.kind, &self.own).await?.check_free(part, into).await
+        Primary::connect(self.kind, &self.local).await?.check_free(part, into).await
     }
 
     async fn find(&self, part: &Part) -> Result<u64, EngineError> {
-        let mut session = self.own.connect(&step()).await?;
-        session.run(&step(), OPEN).await?;
+        let mut session = self.local.connect(&step()).await?;
+        session.run(&step(), ENABLE_WRITES).await?;
         let databases = names(&mut session, "SHOW DATABASES").await?;
         if !databases.contains(&part.database) {
-            return Err(missing(DOING, &Part { table: None, ..part.clone() }, &databases));
+            return Err(not_found(ACTION, &Part { table: None, ..part.clone() }, &databases));
         }
         let mut from = format!("FROM information_schema.TABLES WHERE TABLE_SCHEMA = {}", literal(&part.database));
         if let Some(table) = &part.table {
             let tables = names(&mut session, &format!("SELECT TABLE_NAME {from} ORDER BY 1")).await?;
             if !tables.contains(table) {
-                return Err(missing(DOING, part, &tables));
+                return Err(not_found(ACTION, part, &tables));
             }
             from += &format!(" AND TABLE_NAME = {}", literal(table));
         }
@@ -76,23 +77,24 @@ impl PartialRestore for Restorer {
         hold_events: bool,
     ) -> Result<Report, EngineError> {
         let mut source = self.source().await?;
-        // Only a database under its own name has its events.
+        // Events are restored only with a whole database under its original name.
         let notes = match part.table.is_none() && into == part.database {
             true => {
-                events::of_database(&mut self.own.clone().silent().connect(&step()).await?, &step(), into, hold_events).await?
+                events::review_database(&mut self.local.clone().unlogged().connect(&step()).await?, &step(), into, hold_events)
+                    .await?
             }
             false => Vec::new(),
         };
         source.begin(&step()).await?;
         let mut plan = Plan::read(&mut source, part, into).await?;
         match to {
-            Destination::File(script) => self.rehearse(&mut source, &mut plan, Some(script)).await?,
+            Destination::File(script) => self.trial_load(&mut source, &mut plan, Some(script)).await?,
             Destination::Primary(to) => {
-                let mut primary = Primary::connect(self.kind, &admin(self.kind, to.config)).await?;
+                let mut primary = Primary::connect(self.kind, &admin_target(self.kind, to.config)).await?;
                 primary.check_free(part, into).await?;
                 primary.check_dependents(&mut plan).await?;
                 match to.dry_run {
-                    true => self.rehearse(&mut source, &mut plan, None).await?,
+                    true => self.trial_load(&mut source, &mut plan, None).await?,
                     false => self.load(&mut source, &mut plan, primary, to.config).await?,
                 }
             }
@@ -101,15 +103,15 @@ impl PartialRestore for Restorer {
     }
 
     async fn dump(&self, _host: &dyn Host, script: Script<'_>) -> Result<Report, EngineError> {
-        self.own.connect(&step()).await?.run(&step(), OPEN).await?;
+        self.local.connect(&step()).await?.run(&step(), ENABLE_WRITES).await?;
         let mut source = self.source().await?;
         source.begin(&step()).await?;
-        dump::write(self.kind, &mut source, &mut Sink::connect(&self.own.clone().silent(), Some(script)).await?).await
+        dump::write(self.kind, &mut source, &mut Sink::connect(&self.local.clone().unlogged(), Some(script)).await?).await
     }
 
     async fn clean_up(&self, primary: &Config) -> Result<(), EngineError> {
         let created = std::mem::take(&mut *self.created.lock().await);
-        let admin = admin(self.kind, primary);
+        let admin = admin_target(self.kind, primary);
         Primary::connect(self.kind, &admin).await?.remove(&created).await?;
         if self.kind == EngineKind::Mysql { MYSQL_LOADER.remove(&admin).await } else { Ok(()) }
     }
@@ -117,24 +119,24 @@ impl PartialRestore for Restorer {
 
 impl Restorer {
     pub(crate) fn new(kind: EngineKind, config: &Config) -> Self {
-        Self { kind, own: admin(kind, config), created: Mutex::default() }
+        Self { kind, local: admin_target(kind, config), created: Mutex::default() }
     }
 
     async fn source(&self) -> Result<Source, EngineError> {
         // The temporary server is closed to clients.
-        Source::connect(&READER.create(&self.own, &[READ, "USAGE /*!80000 , CONNECTION_ADMIN */ ON *.*"]).await?).await
+        Source::connect(&READER.create(&self.local, &[READ_GRANTS, "USAGE /*!80000 , CONNECTION_ADMIN */ ON *.*"]).await?).await
     }
 
     /// Loads the tables into the temporary server itself, which proves that the statements give the same rows.
-    async fn rehearse(&self, source: &mut Source, plan: &mut Plan, script: Option<Script<'_>>) -> Result<(), EngineError> {
+    async fn trial_load(&self, source: &mut Source, plan: &mut Plan, script: Option<Script<'_>>) -> Result<(), EngineError> {
         // A sequence outlives its table, and must not be set back.
         let omits_sequences = script.is_some() && !plan.is_copy() && plan.part.table.is_some() && plan.report.tables > 0;
         if omits_sequences {
             plan.report.shared.append(&mut plan.report.also_restored);
         }
-        let mut sink = Sink::connect(&self.own.clone().silent(), script).await?;
+        let mut sink = Sink::connect(&self.local.clone().unlogged(), script).await?;
         sink.session.run(&step(), &plan.create_staging()).await?;
-        sink.enter(STAGING).await?;
+        sink.use_database(STAGING).await?;
         for table in &plan.tables {
             if omits_sequences && table.storage == Storage::Sequence {
                 sink.session.run(&step(), &table.create.to_string()).await?;
@@ -157,16 +159,16 @@ impl Restorer {
         let mut sink = Sink::connect(&login, None).await?;
         sink.run(&plan.create_staging()).await?;
         if self.kind == EngineKind::Mysql {
-            login = MYSQL_LOADER.create(&login, &MYSQL_LOADS).await?;
+            login = MYSQL_LOADER.create(&login, &LOADER_GRANTS).await?;
         }
         let mut rows = Sink::connect(&login, None).await?;
-        rows.enter(STAGING).await?;
+        rows.use_database(STAGING).await?;
         plan.bind_to_target();
         let (existing, mut renames) = (copy::tables(&mut sink.session, &plan.into).await?, Vec::new());
         for table in &plan.tables {
             let name = qualified(&plan.into, &table.name);
             if table.storage != Storage::Sequence {
-                sink.enter(STAGING).await?;
+                sink.use_database(STAGING).await?;
                 copy::create_table(table, &mut sink).await?;
                 plan.report.rows += source.copy_rows(table, &mut rows).await?;
                 renames.push(format!("{} TO {name}", qualified(STAGING, &table.name)));
@@ -198,9 +200,9 @@ impl Restorer {
 async fn create_programs(plan: &mut Plan, sink: &mut Sink<'_>) -> Result<(), EngineError> {
     let mut failed = Vec::new();
     for (program, reason) in Program::create_all(std::mem::take(&mut plan.programs), sink).await? {
-        // What a view reads may be gone.
+        // A view's base tables may no longer exist.
         let is_optional = program.kind == ProgramKind::View && plan.part.table.is_none() && reason.fault != Fault::ReadOnly;
         if is_optional { &mut plan.report.left_out } else { &mut failed }.push(reason.about(program).detail);
     }
-    if failed.is_empty() { Ok(()) } else { Err(EngineError::new(DOING, Fault::Server, failed.join("; "))) }
+    if failed.is_empty() { Ok(()) } else { Err(EngineError::new(ACTION, Fault::Server, failed.join("; "))) }
 }

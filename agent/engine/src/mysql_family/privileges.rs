@@ -10,70 +10,68 @@ use crate::error::EngineError;
 
 const ALL: &str = "ALL PRIVILEGES";
 
-/// Without the first four a dump leaves things out, some of them in silence.
-const READS: [&str; 4] = ["SELECT", "SHOW VIEW", "TRIGGER", "EVENT"];
-const OF_BOTH: [&str; 3] = ["PROCESS", "CREATE USER", "REPLICATION SLAVE"];
-const OF_MYSQL: [&str; 2] = ["REPLICATION CLIENT", "LOCK TABLES"];
-const OF_MARIADB: [&str; 3] = ["BINLOG MONITOR", "SLAVE MONITOR", "CREATE"];
+/// Without these, a dump omits objects, sometimes silently.
+const READ_PRIVILEGES: [&str; 4] = ["SELECT", "SHOW VIEW", "TRIGGER", "EVENT"];
+const COMMON_PRIVILEGES: [&str; 3] = ["PROCESS", "CREATE USER", "REPLICATION SLAVE"];
+const MYSQL_PRIVILEGES: [&str; 2] = ["REPLICATION CLIENT", "LOCK TABLES"];
+const MARIADB_PRIVILEGES: [&str; 3] = ["BINLOG MONITOR", "SLAVE MONITOR", "CREATE"];
 
-/// Those of a session, by its roles too.
+/// A session's privileges, including those of its roles.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LoginPrivileges {
     /// `ON *.*`.
-    everywhere: BTreeSet<String>,
+    global: BTreeSet<String>,
     may_grant: bool,
-    /// Rights to read that were taken back for one database (MySQL): `SELECT ON shop.*`.
-    withheld: Vec<String>,
+    /// Read privileges that are partially revoked for one database (MySQL), such as `SELECT ON shop.*`.
+    revoked: Vec<String>,
 }
 
-// === impl LoginPrivileges ===
-
 impl LoginPrivileges {
-    pub(crate) async fn ask(session: &mut Session, call: &Call) -> Result<Self, EngineError> {
+    pub(crate) async fn read(session: &mut Session, call: &Call) -> Result<Self, EngineError> {
         let rows = session.rows(call, "SHOW GRANTS").await?;
-        Ok(Self::of(rows.iter().map(super::session::Row::first)))
+        Ok(Self::parse(rows.iter().map(super::session::Row::first)))
     }
 
-    fn of<'a>(lines: impl IntoIterator<Item = &'a str>) -> Self {
-        let mut rights = Self::default();
+    fn parse<'a>(lines: impl IntoIterator<Item = &'a str>) -> Self {
+        let mut privileges = Self::default();
         for line in lines {
-            let Some((said, rest)) = line.split_once(" ON ") else { continue };
-            let (Some((verb, list)), Some(place)) = (said.split_once(' '), rest.split(' ').next()) else { continue };
+            let Some((head, rest)) = line.split_once(" ON ") else { continue };
+            let (Some((verb, list)), Some(scope)) = (head.split_once(' '), rest.split(' ').next()) else { continue };
             let list = list.split(',').map(str::trim);
-            match (verb, place) {
+            match (verb, scope) {
                 ("GRANT", "*.*") => {
-                    rights.everywhere.extend(list.map(str::to_owned));
-                    rights.may_grant |= rest.contains(" WITH GRANT OPTION");
+                    privileges.global.extend(list.map(str::to_owned));
+                    privileges.may_grant |= rest.contains(" WITH GRANT OPTION");
                 }
                 ("REVOKE", _) => {
-                    let matters = |right: &&str| match place {
+                    let matters = |name: &&str| match scope {
                         "`sys`.*" => false,
-                        "`mysql`.*" => *right == "SELECT",
-                        _ => READS.contains(right),
+                        "`mysql`.*" => *name == "SELECT",
+                        _ => READ_PRIVILEGES.contains(name),
                     };
-                    rights.withheld.extend(list.filter(matters).map(|right| format!("{right} ON {place}")));
+                    privileges.revoked.extend(list.filter(matters).map(|name| format!("{name} ON {scope}")));
                 }
                 _ => {}
             }
         }
-        rights
+        privileges
     }
 
-    fn has(&self, right: &str) -> bool {
-        self.everywhere.contains(ALL) || self.everywhere.contains(right)
+    fn has(&self, name: &str) -> bool {
+        self.global.contains(ALL) || self.global.contains(name)
     }
 
-    /// Whether the server is somebody else's to run.
+    /// Whether the login lacks `SUPER`, as on a managed service.
     pub(crate) fn is_limited(&self) -> bool {
         !self.has("SUPER")
     }
 
-    /// What even a limited login needs, and this one has not.
-    pub(crate) fn lacks(&self, kind: EngineKind) -> Vec<String> {
-        let own: &[&str] = if kind == EngineKind::Mariadb { &OF_MARIADB } else { &OF_MYSQL };
-        let missing = READS.iter().chain(&OF_BOTH).chain(own).filter(|right| !self.has(right));
+    /// The missing privileges among those that even a limited login needs.
+    pub(crate) fn missing(&self, kind: EngineKind) -> Vec<String> {
+        let specific: &[&str] = if kind == EngineKind::Mariadb { &MARIADB_PRIVILEGES } else { &MYSQL_PRIVILEGES };
+        let missing = READ_PRIVILEGES.iter().chain(&COMMON_PRIVILEGES).chain(specific).filter(|name| !self.has(name));
         let grants = (!self.may_grant).then_some(&"GRANT OPTION");
-        missing.chain(grants).map(|right| (*right).to_owned()).chain(self.withheld.iter().cloned()).collect()
+        missing.chain(grants).map(|name| (*name).to_owned()).chain(self.revoked.iter().cloned()).collect()
     }
 }
 
@@ -85,21 +83,25 @@ mod tests {
         EVENT, TRIGGER ON *.* TO `admin`@`%` WITH GRANT OPTION";
 
     #[test]
-    fn a_login_without_super_is_limited_and_may_be_enough() {
-        let managed =
-            LoginPrivileges::of([MANAGED, "GRANT ROLE_ADMIN,SHOW_ROUTINE ON *.* TO `admin`@`%`", "GRANT `r`@`%` TO `admin`@`%`"]);
-        assert!(managed.is_limited() && managed.lacks(EngineKind::Mysql).is_empty(), "{managed:?}");
+    fn login_without_super_is_limited_but_can_suffice() {
+        let managed = LoginPrivileges::parse([
+            MANAGED,
+            "GRANT ROLE_ADMIN,SHOW_ROUTINE ON *.* TO `admin`@`%`",
+            "GRANT `r`@`%` TO `admin`@`%`",
+        ]);
+        assert!(managed.is_limited() && managed.missing(EngineKind::Mysql).is_empty(), "{managed:?}");
         let all =
-            LoginPrivileges::of(["GRANT ALL PRIVILEGES ON *.* TO `mover`@`%` IDENTIFIED BY PASSWORD '*1' WITH GRANT OPTION"]);
-        assert!(!all.is_limited() && all.lacks(EngineKind::Mariadb).is_empty(), "{all:?}");
-        assert!(LoginPrivileges::of(["GRANT ALL PRIVILEGES ON `shop`.* TO `app`@`%`"]).is_limited());
+            LoginPrivileges::parse(["GRANT ALL PRIVILEGES ON *.* TO `mover`@`%` IDENTIFIED BY PASSWORD '*1' WITH GRANT OPTION"]);
+        assert!(!all.is_limited() && all.missing(EngineKind::Mariadb).is_empty(), "{all:?}");
+        assert!(LoginPrivileges::parse(["GRANT ALL PRIVILEGES ON `shop`.* TO `app`@`%`"]).is_limited());
     }
 
     #[test]
-    fn what_a_dump_would_leave_out_is_named() {
+    fn missing_and_partially_revoked_privileges_are_reported() {
         let without = MANAGED.replace(", TRIGGER", "").replace(" WITH GRANT OPTION", "");
-        assert_eq!(LoginPrivileges::of([without.as_str()]).lacks(EngineKind::Mysql), ["TRIGGER", "GRANT OPTION"]);
-        let taken = ["REVOKE INSERT, TRIGGER ON `mysql`.* FROM `admin`@`%`", "REVOKE SELECT, INSERT ON `hr`.* FROM `admin`@`%`"];
-        assert_eq!(LoginPrivileges::of([MANAGED].into_iter().chain(taken)).lacks(EngineKind::Mysql), ["SELECT ON `hr`.*"]);
+        assert_eq!(LoginPrivileges::parse([without.as_str()]).missing(EngineKind::Mysql), ["TRIGGER", "GRANT OPTION"]);
+        let revokes =
+            ["REVOKE INSERT, TRIGGER ON `mysql`.* FROM `admin`@`%`", "REVOKE SELECT, INSERT ON `hr`.* FROM `admin`@`%`"];
+        assert_eq!(LoginPrivileges::parse([MANAGED].into_iter().chain(revokes)).missing(EngineKind::Mysql), ["SELECT ON `hr`.*"]);
     }
 }

@@ -21,7 +21,7 @@ struct Dialect {
     /// Pairs of connection IDs, named `blocks` and `blocker`.
     lock_waits: &'static str,
     counts_index_use: &'static str,
-    how_to_count: &'static str,
+    counting_hint: &'static str,
     /// A condition on (database, table, index).
     is_unused: &'static str,
 }
@@ -39,7 +39,7 @@ const MYSQL: Dialect = Dialect {
             b.lock_status = 'GRANTED', b.lock_type IN ('EXCLUSIVE', 'SHARED_NO_READ_WRITE')) LIMIT 5000)) pairs \
         JOIN performance_schema.threads w ON w.thread_id = waiter JOIN performance_schema.threads b ON b.thread_id = holder",
     counts_index_use: "@@performance_schema_max_table_instances <> 0 AND @@performance_schema_max_table_handles <> 0",
-    how_to_count: "MySQL does not count index use with these settings. Set the database parameters \
+    counting_hint: "MySQL does not count index use with these settings. Set the database parameters \
         performance_schema_max_table_instances and performance_schema_max_table_handles to -1, which needs a restart.",
     is_unused: "IN (SELECT object_schema, object_name, index_name \
         FROM performance_schema.table_io_waits_summary_by_index_usage WHERE count_star = 0)",
@@ -53,7 +53,7 @@ const MARIADB: Dialect = Dialect {
         FROM information_schema.innodb_lock_waits JOIN information_schema.innodb_trx w ON w.trx_requested_lock_id = requested_lock_id \
         JOIN information_schema.innodb_trx b ON b.trx_id = blocking_trx_id AND b.trx_id <> 0",
     counts_index_use: "@@GLOBAL.userstat",
-    how_to_count: "MariaDB does not count index use with these settings. Set the database parameter userstat to ON.",
+    counting_hint: "MariaDB does not count index use with these settings. Set the database parameter userstat to ON.",
     is_unused: "NOT IN (SELECT table_schema, table_name, index_name FROM information_schema.index_statistics)",
 };
 
@@ -86,7 +86,7 @@ impl MysqlProfiler {
             database: row.text("db").to_owned(),
             statement: Statement::redact(self.kind, row.text("statement")),
             elapsed_ms: row.number("elapsed_ms").unwrap_or(0),
-            wait: wait(state),
+            wait: classify_wait(state),
             state: state.to_owned(),
         })
     }
@@ -129,11 +129,11 @@ impl Profiler for MysqlProfiler {
     }
 
     async fn unused_indexes(&self, deadline: Duration) -> Result<UnusedIndexes, EngineError> {
-        let Dialect { counts_index_use, how_to_count, is_unused, .. } = *self.dialect;
+        let Dialect { counts_index_use, counting_hint, is_unused, .. } = *self.dialect;
         let call = Call::new("find unused indexes", deadline);
         let mut connection = self.connection.lock(&call).await?;
         if !connection.row(&call, &format!("SELECT {counts_index_use} AS counts")).await?.is_some_and(|row| row.flag("counts")) {
-            return Ok(UnusedIndexes { indexes: Vec::new(), incomplete: Some(how_to_count.to_owned()) });
+            return Ok(UnusedIndexes { indexes: Vec::new(), incomplete: Some(counting_hint.to_owned()) });
         }
         // Neither engine counts the use of a full-text index.
         let sql = format!(
@@ -155,7 +155,7 @@ impl Profiler for MysqlProfiler {
     }
 }
 
-fn wait(state: &str) -> Wait {
+fn classify_wait(state: &str) -> Wait {
     let state = state.to_ascii_lowercase();
     let has = |parts: &[&str]| parts.iter().any(|part| state.contains(part));
     if (state.starts_with("waiting for") && has(&[" lock", "table flush"])) || state == "user lock" {

@@ -1,13 +1,13 @@
 //! SQL sessions with MySQL and MariaDB: the text protocol, deadlines and error classification.
 //!
 //! ```text
-//!   engine ───── lock ─────► [ Lease ] ── run / rows ──► COM_QUERY ──► server
-//!                               └── dropped while a statement is under way, timed out or broken: the connection goes too
+//!   engine ── lock ──► [ SessionGuard ] ── run / rows ──► COM_QUERY ──► server
+//!                          └── timed out, broken or dropped during a statement: the connection is closed
 //! ```
 //!
-//! No pool: returning a connection to a pool after its peer has vanished waits without limit. No prepared statements: the
-//! servers refuse most control statements there. A statement that missed its deadline leaves the wire in the middle of a
-//! packet, so its connection is never used again; the *server* may go on executing it.
+//! There is no pool, because returning a connection whose peer has vanished waits forever. There are no prepared statements,
+//! because the servers refuse most control statements in them. A statement that misses its deadline leaves the protocol in the
+//! middle of a packet, so its connection is never reused. The *server* may keep executing it.
 
 mod cursor;
 mod fault;
@@ -21,7 +21,7 @@ use std::time::Duration;
 pub(crate) use cursor::RawRow;
 pub(crate) use fault::SqlError;
 use futures_util::TryStreamExt;
-pub(crate) use persistent::{Lease, PersistentConnection};
+pub(crate) use persistent::{PersistentConnection, SessionGuard};
 pub(crate) use row::Row;
 use sqlx::mysql::MySqlConnection;
 use sqlx::{AssertSqlSafe, Connection as _};
@@ -31,73 +31,63 @@ use tokio::time::Instant;
 
 use crate::error::{EngineError, Fault};
 
-/// Longest handshake with the local server, and longest wait for a kept connection that is asked whether it still lives: a call of
-/// minutes must not spend them on one connection that hangs.
-const HANDSHAKE: Duration = Duration::from_secs(5);
+/// Limits a handshake, and the ping of a persistent connection. A long call must not spend its whole deadline on one hung
+/// connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A freeze waits so long for the applier. Who needs longer is not appointed meanwhile, and asked again: a promotion that takes too long
-/// is ended by a kill, and a large change would begin anew.
-pub(crate) const APPLY: Duration = Duration::from_millis(100);
+/// How long a freeze waits for the applier. A slower replica is not promoted yet, and is asked again: a promotion that takes too
+/// long gets the server killed, which would restart a large transaction.
+pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Errors of an applier that say that the data differ: rows, tables, databases, accounts or prepared transactions that are missing or are
-/// there already, a plugin that is installed on the primary only. A copy brings them. The last line: routines, triggers, events,
-/// partitions, functions and constraints, which MariaDB makes or drops once more when it crashed between the work and its position.
-pub(crate) const PARTED: &[u64] = &[
+/// Applier errors that mean the data differ and need a reclone: missing or duplicate rows, tables, databases, accounts or
+/// prepared transactions, or a plugin that only the primary has. The last line covers routines, triggers, events, partitions,
+/// functions and constraints, whose DDL MariaDB repeats if it crashed before recording its position.
+pub(crate) const DIVERGENCE_ERRORS: &[u64] = &[
     1007, 1008, 1022, 1032, 1049, 1050, 1051, 1054, 1060, 1061, 1062, 1091, 1146, 1286, 1396, 1397, 1410, 1524, 1677, //
     1125, 1128, 1304, 1305, 1359, 1360, 1507, 1517, 1537, 1539, 1826,
 ];
 
-/// Said of a replica outside of the cluster whose stream was ended.
-pub(crate) const STRANGER: &str = "Disconnected a non-member replica that acknowledged commits; switch \
+pub(crate) const FOREIGN_ACK_WARNING: &str = "Disconnected a non-member replica that acknowledged commits; switch \
      rpl_semi_sync_replica_enabled (rpl_semi_sync_slave_enabled) off there";
 
-/// What is being done, and until when; each statement of a call shares it.
+/// An engine call's action and deadline, which all its statements share.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Call {
-    /// For the error: a bare verb.
-    pub(crate) doing: &'static str,
-    /// The end of the whole call.
-    pub(crate) until: Instant,
+    /// A verb phrase, for error messages.
+    pub(crate) action: &'static str,
+    pub(crate) deadline: Instant,
 }
 
-/// One connection.
 pub(crate) struct Session {
     /// Taken only when the session is dropped.
     connection: Option<MySqlConnection>,
-    /// A statement is under way, or was when its future was dropped.
+    /// A statement is in progress, or was when its future was dropped.
     busy: bool,
-    used: Instant,
+    last_used: Instant,
 }
-
-// === impl Call ===
 
 impl Call {
-    /// A call that starts now.
-    pub(crate) fn new(doing: &'static str, deadline: Duration) -> Self {
-        Self { doing, until: Instant::now() + deadline }
+    pub(crate) fn new(action: &'static str, timeout: Duration) -> Self {
+        Self { action, deadline: Instant::now() + timeout }
     }
 
-    /// Time left.
-    pub(crate) fn left(&self) -> Duration {
-        self.until.saturating_duration_since(Instant::now())
+    pub(crate) fn remaining(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// The same call, ending earlier: for a step that must leave time for the rest.
-    pub(crate) fn within(self, at_most: Duration) -> Self {
-        Self { until: self.until.min(Instant::now() + at_most), ..self }
+    /// The same call with an earlier deadline, for a step that must leave time for the rest.
+    pub(crate) fn within(self, timeout: Duration) -> Self {
+        Self { deadline: self.deadline.min(Instant::now() + timeout), ..self }
     }
 
-    /// An error of this call's.
     pub(crate) fn error(&self, fault: Fault, detail: impl Into<String>) -> EngineError {
-        EngineError::new(self.doing, fault, detail)
+        EngineError::new(self.action, fault, detail)
     }
 
-    fn timed_out(&self, what: &str) -> SqlError {
-        SqlError { number: 0, error: self.error(Fault::Timeout, what) }
+    fn timed_out(&self, detail: &str) -> SqlError {
+        SqlError { number: 0, error: self.error(Fault::Timeout, detail) }
     }
 }
-
-// === impl Session ===
 
 impl Session {
     /// Runs one statement or a batch (`a; b; c`); stops at the first that fails. Rows are dropped.
@@ -107,16 +97,16 @@ impl Session {
 
     /// Runs one statement or a batch and returns all rows of all results, in order.
     pub(crate) async fn rows(&mut self, call: &Call, sql: &str) -> Result<Vec<Row>, SqlError> {
-        let (rows, ended) = self.rows_before_end(call, sql).await;
-        ended.map(|()| rows)
+        let (rows, outcome) = self.partial_rows(call, sql).await;
+        outcome.map(|()| rows)
     }
 
-    /// The same for a statement that may fail behind its first rows: they are told, and how it ended.
-    pub(crate) async fn rows_before_end(&mut self, call: &Call, sql: &str) -> (Vec<Row>, Result<(), SqlError>) {
+    /// For a statement that may fail after its first rows: returns those rows together with the outcome.
+    pub(crate) async fn partial_rows(&mut self, call: &Call, sql: &str) -> (Vec<Row>, Result<(), SqlError>) {
         let mut rows = Vec::new();
         let Some(connection) = self.connection.as_mut().filter(|_| !self.busy) else {
-            let given_up = call.error(Fault::Unreachable, "the connection was abandoned");
-            return (rows, Err(SqlError { number: 0, error: given_up }));
+            let error = call.error(Fault::Unreachable, "the connection was abandoned");
+            return (rows, Err(SqlError { number: 0, error }));
         };
         self.busy = true;
         let mut statement = sqlx::raw_sql(AssertSqlSafe(sql)).fetch(connection);
@@ -126,22 +116,22 @@ impl Session {
             }
             Ok(())
         };
-        let result = tokio::time::timeout_at(call.until, read).await;
+        let result = tokio::time::timeout_at(call.deadline, read).await;
         drop(statement);
-        self.used = Instant::now();
-        let ended = match result {
+        self.last_used = Instant::now();
+        let outcome = match result {
             Err(_) => Err(call.timed_out(&format!("no answer in time to {}", verb(sql)))),
             Ok(Ok(())) => {
                 self.busy = false;
                 Ok(())
             }
             Ok(Err(error)) => {
-                // After an error packet the wire is in step again; after anything else it is not.
+                // The protocol is back in sync after an error packet, but not after any other error.
                 self.busy = !matches!(error, sqlx::Error::Database(_));
                 Err(SqlError::from_sqlx(call, &error))
             }
         };
-        (rows, ended)
+        (rows, outcome)
     }
 
     /// The first row, if there is one.
@@ -149,23 +139,23 @@ impl Session {
         Ok(self.rows(call, sql).await?.into_iter().next())
     }
 
-    /// MariaDB lets the agent's account write to a read-only server, so the agent asks before it writes.
+    /// MariaDB lets the agent's account write to a read-only server, so the agent checks before it writes.
     pub(crate) async fn is_writable(&mut self, call: &Call) -> Result<bool, SqlError> {
         Ok(self.row(call, "SELECT @@GLOBAL.read_only AS read_only").await?.is_some_and(|row| !row.flag("read_only")))
     }
 
-    /// Whether it must not be used again.
+    /// Whether the connection must not be reused.
     pub(crate) fn is_broken(&self) -> bool {
         self.busy
     }
 }
 
-/// A session that is merely closed counts as aborted, and MariaDB warns of each in its log: a line a second, of the probes alone.
+/// Quits cleanly. MariaDB logs a warning for each aborted connection, which the probes alone would cause every second.
 impl Drop for Session {
     fn drop(&mut self) {
         if let (false, Some(connection), Ok(runtime)) = (self.busy, self.connection.take(), tokio::runtime::Handle::try_current())
         {
-            runtime.spawn(tokio::time::timeout(HANDSHAKE, connection.close()));
+            runtime.spawn(tokio::time::timeout(CONNECT_TIMEOUT, connection.close()));
         }
     }
 }

@@ -1,12 +1,12 @@
 //! The session variables that Regent's statements depend on, set at the start of each MySQL or MariaDB session.
 //!
-//! The user's settings are the defaults of every session, ours included: with `autocommit=0` the write probe's row would stay locked for
-//! ever, `sql_select_limit=0` would give no answer, `max_statement_time` would end a replay. Whoever writes a statement that depends on
-//! one more variable names it here.
+//! The user's parameters are the defaults of Regent's sessions too. `autocommit=0` would lock the write probe's row forever,
+//! `sql_select_limit=0` would return no rows, and `max_statement_time` would abort a replay. If a new statement depends on
+//! another variable, add it here.
 
-/// Sent once after connecting, as one batch. What stands between `/*!80000` and `*/` is for MySQL only, between `/*M!` and `*/` for
-/// MariaDB only. It needs no privilege.
-pub(crate) const SESSION: &str = "SET SESSION autocommit = 1, completion_type = 0, sql_mode = '', time_zone = '+00:00', \
+/// Sent once after connecting, as one batch. `/*!80000 … */` applies only to MySQL, and `/*M! … */` only to MariaDB. It needs no
+/// privilege.
+pub(crate) const SESSION_SETUP: &str = "SET SESSION autocommit = 1, completion_type = 0, sql_mode = '', time_zone = '+00:00', \
     lock_wait_timeout = 2, innodb_lock_wait_timeout = 2, group_concat_max_len = 1048576, \
     wait_timeout = 28800, interactive_timeout = 28800, net_read_timeout = 60, net_write_timeout = 60, \
     sql_select_limit = 18446744073709551615, sql_big_selects = 1, sql_safe_updates = 0, sql_auto_is_null = 0, \
@@ -16,5 +16,5 @@ pub(crate) const SESSION: &str = "SET SESSION autocommit = 1, completion_type = 
     SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ WRITE; \
     SET NAMES utf8mb4 COLLATE utf8mb4_general_ci";
 
-/// For sessions whose writes are no history: accounts, probes.
-pub(crate) const SILENT: &str = "SET SESSION sql_log_bin = 0";
+/// For writes that must not replicate, such as accounts and probes.
+pub(crate) const NO_BINLOG: &str = "SET SESSION sql_log_bin = 0";

@@ -6,14 +6,14 @@
 use super::copy::step;
 use super::session::{Target, literal};
 use crate::error::EngineError;
-use crate::user_accounts::untold_password;
+use crate::user_accounts::random_password;
 
 /// Reads rows and definitions. It lacks `EXECUTE`. The server shows a trigger or an event only to an account that could change it.
-pub(crate) const READ: &str = "SELECT, SHOW VIEW, TRIGGER, EVENT, CREATE TEMPORARY TABLES /*M! , BINLOG MONITOR */ \
+pub(crate) const READ_GRANTS: &str = "SELECT, SHOW VIEW, TRIGGER, EVENT, CREATE TEMPORARY TABLES /*M! , BINLOG MONITOR */ \
     /*!80020 , SERVICE_CONNECTION_ADMIN, SESSION_VARIABLES_ADMIN */ ON *.*";
 
 /// Creates views on MariaDB.
-pub(crate) const CREATE_VIEWS: &str = "SELECT, EXECUTE, CREATE VIEW, SHOW VIEW, SET USER ON *.*";
+pub(crate) const VIEW_GRANTS: &str = "SELECT, EXECUTE, CREATE VIEW, SHOW VIEW, SET USER ON *.*";
 
 /// A user name and a host.
 #[derive(Clone, Copy)]
@@ -22,7 +22,7 @@ pub(crate) struct TaskAccount<'a>(pub(crate) &'a str, pub(crate) &'a str);
 impl TaskAccount<'_> {
     /// Creates the account outside the binlog, and returns its login to `admin`'s server.
     pub(crate) async fn create(self, admin: &Target, grants: &[&str]) -> Result<Target, EngineError> {
-        let (name, password) = (self.name(), untold_password());
+        let (name, password) = (self.name(), random_password());
         let grants: String = grants.iter().map(|grant| format!("; GRANT {grant} TO {name}")).collect();
         let create =
             format!("DROP USER IF EXISTS {name}; CREATE USER {name} IDENTIFIED BY {}{grants}", literal(password.reveal()));
@@ -40,6 +40,6 @@ impl TaskAccount<'_> {
 }
 
 async fn run_unlogged(admin: &Target, sql: &str) -> Result<(), EngineError> {
-    let target = admin.clone().silent().with_setup("SET SESSION lock_wait_timeout = 30");
+    let target = admin.clone().unlogged().with_setup("SET SESSION lock_wait_timeout = 30");
     Ok(target.connect(&step()).await?.run(&step(), sql).await?)
 }

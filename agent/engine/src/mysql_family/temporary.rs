@@ -15,42 +15,42 @@ use crate::temporary::Handover;
 const TABLES: &str = "SELECT TABLE_SCHEMA AS db, TABLE_NAME AS name, ENGINE FROM information_schema.TABLES \
      WHERE TABLE_TYPE IN ('BASE TABLE', 'SYSTEM VERSIONED') AND TABLE_SCHEMA NOT IN ('information_schema', 'performance_schema')";
 
-/// What [`try_out`] makes.
-const TRIAL: &str = "regent_trial";
+/// The database that [`test_write`] creates.
+const TRIAL_DB: &str = "regent_trial";
 
-/// For a server whose work counts only when all is done: it need not be durable step by step, and a clean stop writes everything.
-const QUICK: [&str; 3] = ["--sync-binlog=0", "--innodb-flush-log-at-trx-commit=0", "--sync-relay-log=0"];
+/// A replay counts only once it is complete, and a clean shutdown flushes everything, so no step needs to be durable.
+const NO_SYNC_OPTIONS: [&str; 3] = ["--sync-binlog=0", "--innodb-flush-log-at-trx-commit=0", "--sync-relay-log=0"];
 
-/// The server's number in a replay: no transaction that it is given may look like one of its own.
-const NOBODY: u32 = u32::MAX;
+/// No replayed transaction may have the server's own ID.
+const REPLAY_SERVER_ID: u32 = u32::MAX;
 
-/// Reads every row of every table, large values too: how many tables.
+/// Reads every row of every table, including large values. Returns the number of tables.
 pub(crate) async fn read_all(sql: &mut Session, call: &Call) -> Result<u64, EngineError> {
     let mut tables = sql.rows(call, TABLES).await?;
-    tables.retain(|table| Storage::of(table) != Storage::Elsewhere);
+    tables.retain(|table| Storage::of(table) != Storage::External);
     for table in &tables {
         let name = format!("{}.{}", identifier(table.text("db")), identifier(table.text("name")));
         let rows = sql.rows(call, &format!("CHECKSUM TABLE {name} EXTENDED; SHOW WARNINGS")).await?;
         if rows.first().is_none_or(|row| row.optional("Checksum").is_none()) {
-            let why = rows.iter().find(|row| row.has("Message")).map_or("no reason is given", |row| row.text("Message"));
-            return Err(call.error(Fault::Server, format!("table {name} cannot be read: {why}")));
+            let reason = rows.iter().find(|row| row.has("Message")).map_or("no reason is given", |row| row.text("Message"));
+            return Err(call.error(Fault::Server, format!("table {name} cannot be read: {reason}")));
         }
     }
     Ok(tables.len() as u64)
 }
 
-/// Makes a table, writes, reads what it wrote, and drops it. Scheduled events stay off.
-pub(crate) async fn try_out(sql: &mut Session, call: &Call, open: &str) -> Result<(), EngineError> {
+/// Creates a table, writes to it, reads it back and drops it. Scheduled events stay off.
+pub(crate) async fn test_write(sql: &mut Session, call: &Call, enable_writes: &str) -> Result<(), EngineError> {
     let batch = format!(
-        "{open}; DROP DATABASE IF EXISTS {TRIAL}; CREATE DATABASE {TRIAL}; \
-         CREATE TABLE {TRIAL}.t (n INT PRIMARY KEY) ENGINE=InnoDB; INSERT INTO {TRIAL}.t VALUES (1), (20), (300); \
-         SELECT SUM(n) AS sum FROM {TRIAL}.t"
+        "{enable_writes}; DROP DATABASE IF EXISTS {TRIAL_DB}; CREATE DATABASE {TRIAL_DB}; \
+         CREATE TABLE {TRIAL_DB}.t (n INT PRIMARY KEY) ENGINE=InnoDB; INSERT INTO {TRIAL_DB}.t VALUES (1), (20), (300); \
+         SELECT SUM(n) AS sum FROM {TRIAL_DB}.t"
     );
-    let read = sql.rows(call, &batch).await?.last().and_then(|row| row.number("sum"));
-    if read != Some(321) {
-        return Err(call.error(Fault::Server, format!("the test write was read back as {read:?}")));
+    let sum = sql.rows(call, &batch).await?.last().and_then(|row| row.number("sum"));
+    if sum != Some(321) {
+        return Err(call.error(Fault::Server, format!("the test write was read back as {sum:?}")));
     }
-    Ok(sql.run(call, &format!("DROP DATABASE {TRIAL}")).await?)
+    Ok(sql.run(call, &format!("DROP DATABASE {TRIAL_DB}")).await?)
 }
 
 /// The users' MEMORY tables.
@@ -60,7 +60,7 @@ pub(crate) async fn memory_tables(sql: &mut Session, call: &Call) -> Result<Vec<
 }
 
 /// See [`crate::TemporaryOps::hand_over`]. The session must write no binlog.
-pub(crate) async fn hand_over(
+pub(crate) async fn review_restored(
     sql: &mut Session,
     call: &Call,
     handover: &Handover,
@@ -80,28 +80,32 @@ pub(crate) async fn hand_over(
     notes.extend(
         memory_tables(sql, call).await?.iter().map(|table| format!("{table} is a MEMORY table, so its rows are not restored")),
     );
-    notes.extend(events::hand_over(sql, call, handover).await?);
+    notes.extend(events::review_restored(sql, call, handover).await?);
     Ok(notes)
 }
 
 /// See [`crate::TemporaryOps::place`].
-pub(crate) async fn place(host: &dyn Host, config: &Config, only_look: bool) -> Result<(), EngineError> {
-    const DOING: &str = "move logs to their configured directories";
-    if only_look { external_files::look(host, config, DOING).await } else { external_files::place(host, config, DOING).await }
+pub(crate) async fn relocate(host: &dyn Host, config: &Config, check_only: bool) -> Result<(), EngineError> {
+    const ACTION: &str = "move logs to their configured directories";
+    if check_only {
+        external_files::check_dirs(host, config, ACTION).await
+    } else {
+        external_files::relocate(host, config, ACTION).await
+    }
 }
 
-/// See [`crate::Replayed::work`]. Newer servers of MariaDB count the pages that a transaction has read only at its end.
-pub(crate) async fn work(sql: &mut Session, call: &Call) -> Result<u64, EngineError> {
+/// See [`crate::ReplayProgress::work`]. Newer MariaDB versions count a transaction's page reads only when it ends.
+pub(crate) async fn io_activity(sql: &mut Session, call: &Call) -> Result<u64, EngineError> {
     let counters = "SHOW GLOBAL STATUS WHERE Variable_name IN \
          ('Innodb_buffer_pool_read_requests', 'Innodb_data_read', 'Innodb_data_written', 'Innodb_lsn_current')";
     Ok(sql.rows(call, counters).await?.iter().filter_map(|row| row.number("Value")).fold(0, u64::wrapping_add))
 }
 
-/// A start for a replay of relay logs.
-pub(crate) fn replay(mut start: Start) -> Start {
-    start.args.extend(QUICK.map(str::to_owned));
-    start.args.push(format!("--server-id={NOBODY}"));
-    // Reading a relay log fails at an event that is larger.
+/// Adds the options for replaying relay logs.
+pub(crate) fn replay_start(mut start: Start) -> Start {
+    start.args.extend(NO_SYNC_OPTIONS.map(str::to_owned));
+    start.args.push(format!("--server-id={REPLAY_SERVER_ID}"));
+    // The server cannot read a relay log event that exceeds this.
     start.args.push("--max-allowed-packet=1073741824".to_owned());
     start
 }

@@ -7,24 +7,24 @@ use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::types::Upstream;
 
-/// Where a receiver goes: to `upstream`, or to the agent, which verifies that one in its place.
-pub(crate) fn near(config: &Config, kind: EngineKind, upstream: &Upstream, call: &Call) -> Result<Upstream, EngineError> {
-    let carried = config.wire.carry(kind, upstream.member, (&upstream.host, upstream.port));
-    let carried = carried
+/// The address that the receiver connects to: `upstream` itself, or the agent's relay, which verifies `upstream` on its behalf.
+pub(crate) fn endpoint(config: &Config, kind: EngineKind, upstream: &Upstream, call: &Call) -> Result<Upstream, EngineError> {
+    let relay_port = config.wire.forward(kind, upstream.member, (&upstream.host, upstream.port));
+    let relay_port = relay_port
         .map_err(|error| call.error(Fault::Refused, format!("cannot tunnel to the primary through the agent: {error}")))?;
-    let mut near = upstream.clone();
-    if let Some(port) = carried {
-        (near.host, near.port) = ("127.0.0.1".to_owned(), port);
+    let mut target = upstream.clone();
+    if let Some(port) = relay_port {
+        (target.host, target.port) = ("127.0.0.1".to_owned(), port);
     }
-    Ok(near)
+    Ok(target)
 }
 
-/// On a primary: lets the members' accounts in by TLS only, or with and without. What is as it should be stays untouched: a backup's lock
-/// may keep accounts from being changed.
-pub(crate) async fn demand(session: &mut Session, call: &Call, demand: bool) -> Result<(), SqlError> {
-    let (other, wanted) = if demand { ("''", "SSL") } else { ("'ANY'", "NONE") };
+/// On a primary, sets whether member accounts require TLS. Skips accounts that already match, because a backup's lock may block
+/// account changes.
+pub(crate) async fn set_required(session: &mut Session, call: &Call, demand: bool) -> Result<(), SqlError> {
+    let (mismatch, wanted) = if demand { ("''", "SSL") } else { ("'ANY'", "NONE") };
     let sql = format!(
-        "SELECT User AS user FROM mysql.user WHERE User REGEXP '^regent_(clone|m[0-9]+(_async)?)$' AND Host = '%' AND ssl_type = {other}"
+        "SELECT User AS user FROM mysql.user WHERE User REGEXP '^regent_(clone|m[0-9]+(_async)?)$' AND Host = '%' AND ssl_type = {mismatch}"
     );
     for row in session.rows(call, &sql).await? {
         session.run(call, &format!("ALTER USER {}@'%' REQUIRE {wanted}", literal(row.text("user")))).await?;

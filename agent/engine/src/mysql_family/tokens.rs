@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-/// The tokens of SQL that a server printed, which joined give `sql` again. Double quotes enclose names there.
+/// Tokenizes SQL that a server printed, where double quotes enclose identifiers. The tokens concatenate to `sql`.
 pub(crate) fn split(mut sql: &str) -> Vec<&str> {
     let mut tokens = Vec::new();
     while !sql.is_empty() {
@@ -19,14 +19,15 @@ pub fn significant(sql: &[u8]) -> Vec<Range<usize>> {
     let (mut tokens, mut at) = (Vec::new(), 0);
     while at < sql.len() {
         let rest = &sql[at..];
-        let through = |end: &[u8]| rest.windows(end.len()).position(|some| some == end).map_or(rest.len(), |at| at + end.len());
-        let (length, counts) = match rest {
-            [b'/', b'*', b'!', ..] | [b'/', b'*', b'M', b'!', ..] => (through(b"!"), false),
-            [b'/', b'*', ..] => (through(b"*/"), false),
-            [b'#', ..] | [b'-', b'-', 0..=b' ', ..] => (through(b"\n"), false),
+        let len_through =
+            |end: &[u8]| rest.windows(end.len()).position(|window| window == end).map_or(rest.len(), |at| at + end.len());
+        let (length, is_significant) = match rest {
+            [b'/', b'*', b'!', ..] | [b'/', b'*', b'M', b'!', ..] => (len_through(b"!"), false),
+            [b'/', b'*', ..] => (len_through(b"*/"), false),
+            [b'#', ..] | [b'-', b'-', 0..=b' ', ..] => (len_through(b"\n"), false),
             _ => (token_length(rest, b"'\""), !rest[0].is_ascii_whitespace()),
         };
-        tokens.extend(counts.then_some(at..at + length));
+        tokens.extend(is_significant.then_some(at..at + length));
         at += length;
     }
     tokens
@@ -43,8 +44,8 @@ pub fn unquoted(token: &str) -> String {
 ///
 /// A table may be named like its database. Before one of its `columns`, in lower case, the qualifier means the table.
 pub(crate) fn mentions(sql: &str, database: &str, columns: &[String]) -> bool {
-    let plain = |text: &str| text.to_lowercase().replace(['`', '"'], " ").split_whitespace().collect::<Vec<_>>().join(" ");
-    let (sql, name) = (plain(sql), plain(database));
+    let normalize = |text: &str| text.to_lowercase().replace(['`', '"'], " ").split_whitespace().collect::<Vec<_>>().join(" ");
+    let (sql, name) = (normalize(sql), normalize(database));
     let is_column =
         |rest: &str| columns.iter().any(|column| rest.strip_prefix(column.as_str()).is_some_and(|end| !end.starts_with(is_word)));
     sql.match_indices(&name).any(|(at, _)| {
@@ -88,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_qualifier_is_found_in_every_spelling() {
+    fn qualifier_is_found_in_any_quoting_or_case() {
         for sql in ["INSERT INTO g.audit", "FROM`g`.`t`", "FROM G . t", "PREPARE s FROM 'DELETE FROM \"g\".t'"] {
             assert!(mentions(sql, "g", &["a".to_owned()]), "{sql}");
         }

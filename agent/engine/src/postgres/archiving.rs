@@ -6,138 +6,135 @@
 //! two primaries began. The archiver then retries that file forever and archives no later WAL.
 //!
 //! ```text
-//!   primary of timeline 9; the archive is known to have everything up to 6 and segment A2:
-//!                  offer the histories 7, 8 and the segments A3, A4 ─► all are taken ─► known up to 9 and A4
-//!   a file fails ─► withdraw it ─► are others taken? ─┬─ yes ─► offer it again; when that fails ROUNDS times: leave it out
-//!                                                    └─ no  ─► the archive is away, and nothing can be concluded
+//!   primary on timeline 9; archived for certain up to timeline 6 and segment A2:
+//!                  enqueue histories 7, 8 and segments A3, A4 ─► all archived ─► confirmed up to 9 and A4
+//!   a file fails ─► withdraw it ─► do others succeed? ┬─ yes ─► enqueue it again; after MAX_ROUNDS failed rounds, skip it
+//!                                                     └─ no  ─► the archive is unavailable: no conclusion about the file
 //! ```
 //!
 //! The confirmed progress is stored in the settings of Regent's role, so it replicates to every successor.
 
 use std::time::Duration;
 
-use regent_supervisor::protocol::Ask;
+use regent_supervisor::protocol::Rpc;
 use tokio::time::Instant;
 
-use super::session::{Call, Lease};
+use super::session::{Call, SessionGuard};
 use super::{Postgres, wal};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 
-mod memory;
-mod offers;
 mod progress;
+mod queue;
+mod state;
 
-use memory::ArchiveAction;
-pub(super) use memory::Memory;
-use offers::{exists, offer};
 use progress::ArchiverStatus;
+use queue::{prepare_batch, with_status};
+use state::ArchiveAction;
+pub(super) use state::ArchiveState;
 
-/// A new primary is left alone for so long: its first writes need the disk.
-const SETTLES: Duration = Duration::from_secs(2);
+/// Maintenance starts this long after a promotion, to leave the disk to the new primary's first writes.
+const START_DELAY: Duration = Duration::from_secs(2);
 
-/// Longest look.
-const LOOKS: Duration = Duration::from_millis(500);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What became of the archive.
+/// The result of one round of WAL archive maintenance.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Archiving {
-    /// Files that the archive refuses and that were just left out.
+pub struct ArchiveReport {
+    /// The number of files just skipped because the archive rejects them.
     pub left_out: u32,
-    /// What a human should know.
+    /// An error that needs an operator's attention.
     pub trouble: Option<EngineError>,
 }
 
-// === impl Postgres ===
-
 impl Postgres {
-    pub(super) async fn tend_archive_now(&self, host: &dyn Host, call: Call) -> Result<Archiving, EngineError> {
-        if self.memory().archive_is_off {
-            return Ok(Archiving::default());
+    pub(super) async fn maintain_archive(&self, host: &dyn Host, call: Call) -> Result<ArchiveReport, EngineError> {
+        if self.state().archive_is_off {
+            return Ok(ArchiveReport::default());
         }
-        // Probes of the server's health need the connection.
-        let mut session = self.status.lock(Call::new(call.doing, LOOKS)).await?;
-        let Some(look) = self.look_at_archive(&mut session).await? else { return Ok(Archiving::default()) };
+        // A short timeout, because health probes share this connection.
+        let mut session = self.status.lock(Call::new(call.action, STATUS_TIMEOUT)).await?;
+        let Some(status) = self.archiver_status(&mut session).await? else { return Ok(ArchiveReport::default()) };
         drop(session);
-        let act = self.memory().archive.decide(&look);
-        let done = self.act(host, call, &look, &act).await;
-        let mut memory = self.memory();
-        let left_out = match done {
-            Ok(lost) => memory.archive.done(&act, &lost),
+        let action = self.state().archive.decide(&status);
+        let result = self.run_archive_action(host, call, &status, &action).await;
+        let mut state = self.state();
+        let skipped = match result {
+            Ok(lost) => state.archive.on_success(&action, &lost),
             Err(error) => {
-                tracing::info!(?act, %error, "WAL archive maintenance is postponed");
-                memory.archive.failed(act);
+                tracing::info!(?action, %error, "WAL archive maintenance is postponed");
+                state.archive.on_failure(action);
                 0
             }
         };
-        Ok(Archiving { left_out, trouble: memory.archive.trouble(&look) })
+        Ok(ArchiveReport { left_out: skipped, trouble: state.archive.problem(&status) })
     }
 
-    /// `None`: nothing is archived here, or not yet.
-    async fn look_at_archive(&self, session: &mut Lease<'_>) -> Result<Option<ArchiverStatus>, EngineError> {
-        let rows = session.often(LOOK).await?;
+    /// Returns `None` if this server does not archive, or maintenance is not due yet.
+    async fn archiver_status(&self, session: &mut SessionGuard<'_>) -> Result<Option<ArchiverStatus>, EngineError> {
+        let rows = session.rows_prepared(STATUS_SQL).await?;
         let row = session.first(rows)?;
         if row.text("mode") == "off" || (row.flag("recovery") && row.text("mode") != "always") {
             return Ok(None);
         }
-        let mut look = ArchiverStatus::read(&row);
-        if let Some(own) = look.own {
-            if self.memory().archive.serves_for(own) < SETTLES {
+        let mut status = ArchiverStatus::from_row(&row);
+        if let Some(timeline) = status.timeline {
+            if self.state().archive.primary_age(timeline) < START_DELAY {
                 return Ok(None);
             }
-            if look.known.as_ref().is_none_or(|known| known.timeline != own) {
-                let ancestors = wal::ancestors(session, own).await?;
-                look.find_gap(own, &ancestors, row.parse("segment").unwrap_or(16 << 20));
+            if status.confirmed.as_ref().is_none_or(|confirmed| confirmed.timeline != timeline) {
+                let ancestors = wal::ancestors(session, timeline).await?;
+                status.find_gap(timeline, &ancestors, row.parse("segment").unwrap_or(16 << 20));
             }
         }
-        let in_question: Vec<&String> = look.gap.iter().chain(&look.failing).collect();
-        look.ready = exists(session, &in_question, "ready").await?;
-        Ok(Some(look))
+        let candidates: Vec<&String> = status.gap.iter().chain(&status.failing).collect();
+        status.ready = with_status(session, &candidates, "ready").await?;
+        Ok(Some(status))
     }
 
-    /// The WAL that should be offered, and that nobody has any more.
-    async fn act(
+    /// Returns the WAL segments that should be enqueued but no longer exist.
+    async fn run_archive_action(
         &self,
         host: &dyn Host,
         call: Call,
-        look: &ArchiverStatus,
-        act: &ArchiveAction,
+        status: &ArchiverStatus,
+        action: &ArchiveAction,
     ) -> Result<Vec<String>, EngineError> {
-        if *act == ArchiveAction::Nothing {
+        if *action == ArchiveAction::Nothing {
             return Ok(Vec::new());
         }
-        let left = || call.until.saturating_duration_since(Instant::now());
+        let time_left = || call.deadline.saturating_duration_since(Instant::now());
         let mut session = self.status.target().connect(call).await?;
         let mut lost = Vec::new();
-        match act {
+        match action {
             ArchiveAction::Nothing => {}
-            ArchiveAction::Know(known) => return session.run(&known.sql()).await.map(|()| lost),
-            ArchiveAction::Offer(names) => {
-                let offer = offer(&mut session, names, look.own).await?;
-                lost = offer.lost;
-                if offer.files.is_empty() {
+            ArchiveAction::SaveProgress(confirmed) => return session.run(&confirmed.sql()).await.map(|()| lost),
+            ArchiveAction::Enqueue(names) => {
+                let batch = prepare_batch(&mut session, names, status.timeline).await?;
+                lost = batch.lost;
+                if batch.files.is_empty() {
                     return Ok(lost);
                 }
                 tracing::info!(?names, "archiving files that other members may not archive");
-                host.ask(Ask::Write { files: offer.files }, left()).await?;
+                host.ask(Rpc::Write { files: batch.files }, time_left()).await?;
             }
             ArchiveAction::Withdraw(name) => {
-                host.ask(Ask::PassTimelines { next: 0, archive: false, withdraw: vec![name.clone()] }, left()).await?;
-                if !exists(&mut session, &[name], "ready").await?.is_empty() {
+                host.ask(Rpc::PassTimelines { next: 0, archive: false, withdraw: vec![name.clone()] }, time_left()).await?;
+                if !with_status(&mut session, &[name], "ready").await?.is_empty() {
                     return Err(call
                         .error(Fault::Tool, "the supervisor is older than the agent, and cannot withdraw files from archiving"));
                 }
             }
         }
-        // The archiver sleeps for a minute unless there is a new segment; which also shows whether the archive takes anything.
-        if look.own.is_some() {
+        // A new segment wakes the archiver from its one-minute sleep. It also shows whether the archive accepts any file.
+        if status.timeline.is_some() {
             session.run("SELECT pg_logical_emit_message(false, 'regent', 'archive'); SELECT pg_switch_wal()").await?;
         }
         Ok(lost)
     }
 }
 
-const LOOK: &str = "\
+const STATUS_SQL: &str = "\
     SELECT current_setting('archive_mode') AS mode, pg_is_in_recovery()::text AS recovery, \
     (SELECT setting FROM pg_settings WHERE name = 'wal_segment_size') AS segment, \
     CASE WHEN NOT pg_is_in_recovery() THEN substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8) END AS timeline, \

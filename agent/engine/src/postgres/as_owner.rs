@@ -9,10 +9,10 @@ mod login;
 mod toc;
 
 pub(super) use archive::{Archive, RestoreTarget};
-pub(super) use login::{ABANDONED, LOADER, OwnerLogin, create_role, drop_roles};
+pub(super) use login::{ABANDONED_LOGINS, LOADER_PREFIX, OwnerLogin, create_role, drop_roles};
 pub(super) use toc::{Id, Ids, RELATIONS};
 
-use super::session::Lease;
+use super::session::SessionGuard;
 use crate::error::EngineError;
 
 /// The view has bound the relation by OID, so no rename can come between finding the owner and reading.
@@ -28,7 +28,7 @@ const GIVE_TO_OWNER: &str = "DO $$ DECLARE owner_name name; BEGIN \
 ///
 /// A `SECURITY DEFINER` function of the owner runs the query, and code inside it cannot change its role. The view keeps the
 /// session's access to the rows, so forced row security hides none. The rollback removes whatever that code left in the session.
-pub(super) async fn read(session: &mut Lease<'_>, query: &str) -> Result<String, EngineError> {
+pub(super) async fn read(session: &mut SessionGuard<'_>, query: &str) -> Result<String, EngineError> {
     let sql = format!(
         "BEGIN; CREATE TEMP VIEW regent_read AS {query}; GRANT SELECT ON pg_temp.regent_read TO PUBLIC; \
          CREATE FUNCTION pg_temp.regent_call() RETURNS text SECURITY DEFINER LANGUAGE sql AS 'TABLE pg_temp.regent_read'; \

@@ -1,202 +1,196 @@
 //! Logical replication slots for CDC that survive a change of primary (PostgreSQL 17 and later).
 //!
 //! ```text
-//!   primary   the user's slots, made with `failover` ◄── a consumer gets a change once as many members have it as a commit waits for
-//!             one slot for the stream of each member: regent_m2, regent_m3      (`synchronized_standby_slots`)
-//!   replica   its server copies the user's slots (`sync_replication_slots`): promoted, it has them
+//!   primary   user slots created with `failover` ◄── a consumer gets a change once as many members have it as a commit needs
+//!             one physical slot per member: regent_m2, regent_m3      (`synchronized_standby_slots`)
+//!   replica   synchronizes the user slots (`sync_replication_slots`), so it has them when it is promoted
 //! ```
 //!
-//! These settings are stored with the upstream ([`super::settings`]): a start has neither, and a promotion finds both the slots
-//! and the members there. A member's slot retains no more WAL than the server would without it ([`super::streams`]). A consumer's
-//! slot is limited by free disk space.
+//! Both settings are stored in the upstream's file ([`super::settings`]), so a start has neither. A promotion finds the user
+//! slots and the members' slots in place. A member's slot retains no more WAL than the server would without it
+//! ([`super::member_slots`]). A consumer's slot is limited by free disk space.
 
 use std::time::Duration;
 
 use regent_core::MemberId;
-use regent_core::capture::{Capture, Slot};
+use regent_core::capture::{ServerCdc, Slot};
 use regent_supervisor::protocol::Start;
 use tokio::time::Instant;
 
 use super::Postgres;
-use super::session::{Call, Lease, literal};
-use super::streams::ABSENT;
+use super::member_slots::BASE_RETENTION;
+use super::session::{Call, SessionGuard, literal};
 use crate::error::{EngineError, Fault};
 use crate::types::SyncRule;
 
-/// The first version whose replicas copy people's slots.
-pub(super) const SURVIVE_SINCE: u32 = 17;
+/// The first major version whose replicas synchronize logical slots.
+pub(super) const SLOT_SYNC_SINCE: u32 = 17;
 
-/// People are told of a reader that is away when so much is kept for it, bytes, or a quarter of the room.
-const WORTH_SAYING: u64 = 1 << 30;
+/// An inactive slot is reported once it retains this many bytes, or a quarter of the free disk space.
+const WARN_BYTES: u64 = 1 << 30;
 
-/// What a slot keeps, bytes.
-pub(super) const KEPT: &str = "pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END, restart_lsn)";
+/// SQL for the bytes of WAL that a slot retains.
+pub(super) const RETAINED: &str = "pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END, restart_lsn)";
 
-/// An orderly stop waits no longer for the end of readers' streams before it begins.
-const DISMISS: Duration = Duration::from_secs(1);
+/// The longest that disconnecting CDC consumers may delay a clean shutdown.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the server says that does not start because people have made such slots.
-const HAS_SLOTS: [&str; 2] = ["logical replication slot", "exists, but"];
+/// Parts of the startup error of a server whose `wal_level` is too low for its logical slots.
+const SLOT_ERROR: [&str; 2] = ["logical replication slot", "exists, but"];
 
-/// What a server tells of its readers.
+/// The status of a server's CDC consumers.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Changes {
-    /// For others.
-    pub capture: Capture,
-    /// One that is away costs room.
+pub struct CdcHealth {
+    /// The CDC state that is reported to other members.
+    pub capture: ServerCdc,
+    /// Set if an inactive consumer retains much WAL.
     pub trouble: Option<EngineError>,
-    /// What people should know of their slots.
+    /// Warnings for operators about their slots.
     pub warnings: Vec<String>,
 }
 
-/// What is known of it in this run of the server.
+/// CDC state since the server started.
 #[derive(Debug, Default)]
-pub(super) struct Memory {
-    /// The cluster wants it.
-    wanted: bool,
-    /// People's slots keep the server from starting without.
-    needed: bool,
-    /// The server writes what readers need, whoever wanted it: there may be some.
-    logical: bool,
-    /// In an earlier run it was a primary, and has not followed since.
-    pub(super) served: bool,
-    /// Who may acknowledge, and how many must.
+pub(super) struct CdcState {
+    /// CDC is enabled for the cluster.
+    enabled: bool,
+    /// Existing logical slots prevent a start without the CDC settings.
+    required: bool,
+    /// The server runs with `wal_level=logical`, for whatever reason, so it may have consumers.
+    is_logical: bool,
+    /// The server was a primary in an earlier run, and has not been a replica since.
+    pub(super) was_primary: bool,
     pub(super) rule: Option<SyncRule>,
-    /// Whom readers wait for, where it is known.
-    pub(super) waited: Option<Vec<MemberId>>,
-    pub(super) tended: Option<Instant>,
-    /// No member has a slot, and nobody wants any.
+    /// The members in `synchronized_standby_slots`, if known.
+    pub(super) awaited: Option<Vec<MemberId>>,
+    pub(super) maintained_at: Option<Instant>,
+    /// No member slot exists, and none is needed.
     pub(super) is_clean: bool,
-    /// Replicas that were too slow: they have no slot until the WAL that it kept is gone.
-    pub(super) let_go: Vec<MemberId>,
-    /// Free on the fullest volume of a replica, bytes.
-    replicas_room: Option<u64>,
+    /// Replicas that were too slow. They get no new slot until the WAL that the old one retained is removed.
+    pub(super) evicted: Vec<MemberId>,
+    /// Free bytes on the fullest replica volume.
+    replica_space: Option<u64>,
 }
 
-// === impl Memory ===
-
-impl Memory {
-    /// The server starts anew.
-    pub(super) fn begin(&mut self) {
-        *self = Self { wanted: self.wanted, needed: self.needed, served: self.served, ..Self::default() };
+impl CdcState {
+    pub(super) fn on_start(&mut self) {
+        *self = Self { enabled: self.enabled, required: self.required, was_primary: self.was_primary, ..Self::default() };
     }
 
-    pub(super) fn want(&mut self, wanted: bool) {
-        self.wanted = wanted;
+    pub(super) fn set_enabled(&mut self, enabled: bool) {
+        self.enabled = enabled;
     }
 
-    pub(super) fn note_served(&mut self) {
-        self.served = true;
+    pub(super) fn set_was_primary(&mut self) {
+        self.was_primary = true;
     }
 
-    pub(super) fn note_replicas_room(&mut self, free_bytes: Option<u64>) {
-        self.replicas_room = free_bytes;
+    pub(super) fn set_replica_space(&mut self, free_bytes: Option<u64>) {
+        self.replica_space = free_bytes;
     }
 
-    pub(super) fn note_rule(&mut self, rule: &SyncRule) {
+    pub(super) fn set_rule(&mut self, rule: &SyncRule) {
         self.rule = Some(rule.clone());
     }
 
-    pub(super) fn heed(&mut self, last_words: &str) {
-        if last_words.lines().any(|line| line.contains("FATAL: ") && HAS_SLOTS.iter().all(|part| line.contains(part))) {
+    pub(super) fn on_exit(&mut self, log_tail: &str) {
+        if log_tail.lines().any(|line| line.contains("FATAL: ") && SLOT_ERROR.iter().all(|part| line.contains(part))) {
             tracing::warn!("the data directory has CDC slots: starting the server with settings for them");
-            self.needed = true;
+            self.required = true;
         }
     }
 }
 
-// === impl Postgres ===
-
 impl Postgres {
-    /// Whether the server is started for readers.
-    pub(super) fn has_readers(&self) -> bool {
-        let changes = &self.memory().changes;
-        changes.wanted || changes.needed
+    /// Whether the server starts with the CDC settings.
+    pub(super) fn uses_cdc(&self) -> bool {
+        let cdc = &self.state().cdc;
+        cdc.enabled || cdc.required
     }
 
-    /// Whether slots survive. What one server alone needs says nothing of the others.
-    pub(super) fn keeps_slots(&self) -> bool {
-        let memory = self.memory();
-        memory.major >= SURVIVE_SINCE && memory.changes.wanted
+    /// Whether slots are synchronized to survive a failover. `required` is ignored, because it concerns only this server.
+    pub(super) fn syncs_slots(&self) -> bool {
+        let state = self.state();
+        state.major >= SLOT_SYNC_SINCE && state.cdc.enabled
     }
 
-    /// Has a start write what readers need. Of a setting that is there twice the last one counts; what is to be changed while the server
-    /// runs must not be there at all.
-    pub(super) fn write_changes(&self, start: &mut Start) {
-        if !self.has_readers() {
+    /// Adds the CDC parameters to the command line, where the last duplicate wins. Removes those that must be changeable at run
+    /// time.
+    pub(super) fn add_cdc_args(&self, start: &mut Start) {
+        if !self.uses_cdc() {
             return;
         }
-        let mut more = vec!["wal_level=logical"];
-        // What people say of it would count, and not what a follower is told ([`Postgres::feedback`]).
-        let is_said = self.config.server_settings.iter().any(|(name, _)| name.eq_ignore_ascii_case("hot_standby_feedback"));
-        if self.major() >= SURVIVE_SINCE {
+        let mut extra = vec!["wal_level=logical"];
+        // A user's value on the command line would override the one that a replica is given ([`Postgres::feedback`]).
+        let is_user_set = self.config.server_settings.iter().any(|(name, _)| name.eq_ignore_ascii_case("hot_standby_feedback"));
+        if self.major() >= SLOT_SYNC_SINCE {
             let is_dynamic = |arg: &String| arg.starts_with("primary_slot_name=") || arg.starts_with("sync_replication_slots=");
             while let Some(at) = start.args.iter().position(is_dynamic) {
                 start.args.drain(at - 1..=at);
             }
-            more.extend(is_said.then_some("hot_standby_feedback=on"));
+            extra.extend(is_user_set.then_some("hot_standby_feedback=on"));
         }
-        start.args.extend(more.into_iter().flat_map(|setting| ["-c".to_owned(), setting.to_owned()]));
+        start.args.extend(extra.into_iter().flat_map(|setting| ["-c".to_owned(), setting.to_owned()]));
     }
 
-    /// Whether a replica tells `source` which rows are still looked at here; `None`: as people have set it. Else rows go that a reader's slot
-    /// needs. A server outside would keep them for reports that it knows nothing of.
+    /// The `hot_standby_feedback` for a replica of `source`, or `None` to keep the user's value. Without feedback, vacuum removes
+    /// rows that a CDC slot needs. An external source gets none: it would retain rows for queries that it knows nothing of.
     pub(super) fn feedback(&self, source: MemberId) -> Option<&'static str> {
-        match source.is_outside() {
+        match source.is_source() {
             true => Some("off"),
-            false => (self.has_readers() && self.major() >= SURVIVE_SINCE).then_some("on"),
+            false => (self.uses_cdc() && self.major() >= SLOT_SYNC_SINCE).then_some("on"),
         }
     }
 
-    /// Ends the streams of readers: an orderly stop would wait until they have read, and confirmed, everything. By a connection of its own,
-    /// for the stop waits for no other call.
-    pub(super) async fn dismiss_readers(&self, deadline: Duration) {
-        if !self.has_readers() && !self.memory().changes.logical {
+    /// Disconnects CDC consumers, because a clean shutdown would wait until they have confirmed all WAL. It uses a new
+    /// connection, so that the shutdown waits for no other call.
+    pub(super) async fn disconnect_consumers(&self, deadline: Duration) {
+        if !self.uses_cdc() && !self.state().cdc.is_logical {
             return;
         }
-        let call = Call::new("disconnect CDC consumers", DISMISS.min(deadline / 2));
+        let call = Call::new("disconnect CDC consumers", DISCONNECT_TIMEOUT.min(deadline / 2));
         let sql = "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE active AND slot_type = 'logical'";
-        let sent = async { self.control.target().connect(call).await?.run(sql).await };
-        if let Err(error) = sent.await {
+        let terminate = async { self.control.target().connect(call).await?.run(sql).await };
+        if let Err(error) = terminate.await {
             tracing::warn!(%error, "the shutdown may wait for CDC consumers");
         }
     }
 
-    pub(super) async fn changes_now(&self, call: Call) -> Result<Changes, EngineError> {
+    pub(super) async fn check_cdc(&self, call: Call) -> Result<CdcHealth, EngineError> {
         let mut session = self.status.lock(call).await?;
-        self.note_major(&mut session);
-        // A replica's server keeps its copies of the primary's in order by itself.
-        let (survives, copy) = match self.major() >= SURVIVE_SINCE {
+        self.detect_major(&mut session);
+        // A replica manages its synchronized slots itself.
+        let (survives, synced) = match self.major() >= SLOT_SYNC_SINCE {
             true => ("failover::text", "(synced AND pg_is_in_recovery())"),
             false => ("'false'", "false"),
         };
         let sql = format!(
-            "SELECT current_setting('wal_level') AS level, (SELECT count(*) FROM pg_replication_slots WHERE {copy} \
+            "SELECT current_setting('wal_level') AS level, (SELECT count(*) FROM pg_replication_slots WHERE {synced} \
              AND NOT temporary AND wal_status <> 'lost')::text AS copies, \
              (NOT pg_is_in_recovery() OR EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming'))::text AS attached, s.* FROM (VALUES (1)) one LEFT JOIN (SELECT slot_name::text AS name, \
-             active::text AS active, greatest({KEPT}, 0)::bigint::text AS kept, {survives} AS survives FROM pg_replication_slots \
-             WHERE slot_type = 'logical' AND NOT temporary AND NOT {copy}) s ON true ORDER BY name"
+             active::text AS active, greatest({RETAINED}, 0)::bigint::text AS kept, {survives} AS survives FROM pg_replication_slots \
+             WHERE slot_type = 'logical' AND NOT temporary AND NOT {synced}) s ON true ORDER BY name"
         );
-        let rows = session.often(&sql).await?;
+        let rows = session.rows_prepared(&sql).await?;
         let Some(first) = rows.first() else { return Err(call.error(Fault::Server, "the server returned no row")) };
         let (logical, attached) = (first.text("level") == "logical", first.flag("attached"));
-        let capture = Capture { logical, attached, copies: first.parse("copies").unwrap_or(0), slots: Vec::new() };
-        let mut found = Changes { capture, ..Changes::default() };
-        let (wanted, room, replicas_room) = {
-            let mut memory = self.memory();
-            memory.changes.logical = logical;
-            (memory.changes.wanted, memory.room, memory.changes.replicas_room)
+        let capture = ServerCdc { logical, attached, copies: first.parse("copies").unwrap_or(0), slots: Vec::new() };
+        let mut report = CdcHealth { capture, ..CdcHealth::default() };
+        let (enabled, free_space, replica_space) = {
+            let mut state = self.state();
+            state.cdc.is_logical = logical;
+            (state.cdc.enabled, state.free_space, state.cdc.replica_space)
         };
-        if found.capture.copies > 0 && !wanted {
-            found.warnings.push(
+        if report.capture.copies > 0 && !enabled {
+            report.warnings.push(
                 "it retains WAL for synchronized CDC slots, but change_data_capture is off: switch it on until they are dropped"
                     .to_owned(),
             );
         }
-        if self.has_readers() && self.major() < SURVIVE_SINCE {
+        if self.uses_cdc() && self.major() < SLOT_SYNC_SINCE {
             let version = self.major();
-            found.warnings.push(format!(
-                "CDC slots do not survive a failover on PostgreSQL {version}: that needs {SURVIVE_SINCE} or later"
+            report.warnings.push(format!(
+                "CDC slots do not survive a failover on PostgreSQL {version}: that needs {SLOT_SYNC_SINCE} or later"
             ));
         }
         for row in rows.iter().filter(|row| row.optional("name").is_some()) {
@@ -206,39 +200,41 @@ impl Postgres {
                 kept_bytes: row.parse("kept").unwrap_or(0),
                 survives: row.flag("survives"),
             };
-            if most(&slot, room, replicas_room).is_some_and(|most| slot.kept_bytes > most) {
-                give_up(&mut session, &slot).await;
-            } else if !slot.active && slot.kept_bytes > room.map_or(WORTH_SAYING, |room| WORTH_SAYING.min(room / 4)) {
-                let (name, kept) = (&slot.name, slot.kept_bytes >> 20);
-                let words = || format!("slot {name} retains {kept} MiB of WAL, and has no active consumer");
-                found.trouble.get_or_insert_with(|| call.error(Fault::Reader, words()));
+            if retention_limit(&slot, free_space, replica_space).is_some_and(|limit| slot.kept_bytes > limit) {
+                drop_slot(&mut session, &slot).await;
+            } else if !slot.active && slot.kept_bytes > free_space.map_or(WARN_BYTES, |free_space| WARN_BYTES.min(free_space / 4))
+            {
+                let (name, retained) = (&slot.name, slot.kept_bytes >> 20);
+                let message = || format!("slot {name} retains {retained} MiB of WAL, and has no active consumer");
+                report.trouble.get_or_insert_with(|| call.error(Fault::Reader, message()));
             }
-            if self.keeps_slots() && !slot.survives {
+            if self.syncs_slots() && !slot.survives {
                 let name = &slot.name;
-                found.warnings.push(format!("slot {name} will not survive a failover: recreate it with failover => true"));
+                report.warnings.push(format!("slot {name} will not survive a failover: recreate it with failover => true"));
             }
-            found.capture.slots.push(slot);
+            report.capture.slots.push(slot);
         }
-        Ok(found)
+        Ok(report)
     }
 }
 
-/// What may be kept for it, bytes: no more than there is left, or the database would stand still. Replicas keep the same for their copies.
-fn most(slot: &Slot, room: Option<u64>, replicas_room: Option<u64>) -> Option<u64> {
-    // So much is kept there anyway.
-    let replicas_room = replicas_room.filter(|_| slot.survives).map(|room| room.max(ABSENT));
-    room.into_iter().chain(replicas_room).min()
+/// The most bytes of WAL that the slot may retain: the free disk space, since a full volume stops the database. Replicas retain
+/// as much for their synchronized copies.
+fn retention_limit(slot: &Slot, free_space: Option<u64>, replica_space: Option<u64>) -> Option<u64> {
+    // Replicas retain that much anyway.
+    let replica_space = replica_space.filter(|_| slot.survives).map(|free_space| free_space.max(BASE_RETENTION));
+    free_space.into_iter().chain(replica_space).min()
 }
 
-/// More is kept for it than there is left.
-async fn give_up(session: &mut Lease<'_>, slot: &Slot) {
+/// Drops a slot that exceeds its retention limit.
+async fn drop_slot(session: &mut SessionGuard<'_>, slot: &Slot) {
     let name = literal(&slot.name);
-    let end =
+    let terminate =
         format!("SELECT pg_terminate_backend(active_pid, 1000) FROM pg_replication_slots WHERE active AND slot_name = {name}");
     let drop = format!("SELECT pg_drop_replication_slot({name})");
-    let (slot, kept) = (&slot.name, slot.kept_bytes);
-    tracing::error!(slot, kept, "dropping a CDC consumer: the WAL retained for it would fill this volume");
-    for sql in [end, drop] {
+    let (slot, retained) = (&slot.name, slot.kept_bytes);
+    tracing::error!(slot, retained, "dropping a CDC consumer: the WAL retained for it would fill this volume");
+    for sql in [terminate, drop] {
         if let Err(error) = session.run(&sql).await {
             tracing::warn!(%error, slot, "its slot will be dropped at the next check");
         }
@@ -252,31 +248,39 @@ mod tests {
     use crate::traits::*;
 
     #[test]
-    fn a_slot_that_is_copied_keeps_no_more_than_the_fullest_replica_has_room_for() {
-        let copied = Slot { survives: true, ..Slot::default() };
-        assert_eq!(most(&copied, Some(9 * ABSENT), Some(2 * ABSENT)), Some(2 * ABSENT));
-        assert_eq!(most(&copied, Some(9 * ABSENT), Some(7)), Some(ABSENT), "a replica that is full for another reason");
-        assert_eq!(most(&Slot::default(), Some(9 * ABSENT), Some(2 * ABSENT)), Some(9 * ABSENT), "nobody copies it");
-        assert_eq!(most(&copied, None, None), None);
+    fn synced_slot_is_limited_by_the_fullest_replica() {
+        let synced = Slot { survives: true, ..Slot::default() };
+        assert_eq!(retention_limit(&synced, Some(9 * BASE_RETENTION), Some(2 * BASE_RETENTION)), Some(2 * BASE_RETENTION));
+        assert_eq!(
+            retention_limit(&synced, Some(9 * BASE_RETENTION), Some(7)),
+            Some(BASE_RETENTION),
+            "a replica that is full for another reason"
+        );
+        assert_eq!(
+            retention_limit(&Slot::default(), Some(9 * BASE_RETENTION), Some(2 * BASE_RETENTION)),
+            Some(9 * BASE_RETENTION),
+            "nobody copies it"
+        );
+        assert_eq!(retention_limit(&synced, None, None), None);
     }
 
     #[test]
-    fn a_server_outside_keeps_nothing_for_who_follows_it() {
+    fn external_source_gets_no_slot_or_standby_feedback() {
         let server = Postgres::new(config(&[])).expect("an engine");
-        server.memory().major = 17;
+        server.state().major = 17;
         server.want_changes(true);
-        assert_eq!((server.feedback(MemberId(1)), server.feedback(MemberId::OUTSIDE)), (Some("on"), Some("off")));
-        let told = |source| server.slot_settings(source).into_iter().map(|(_, value)| value).collect::<Vec<_>>();
+        assert_eq!((server.feedback(MemberId(1)), server.feedback(MemberId::SOURCE)), (Some("on"), Some("off")));
+        let values = |source| server.slot_settings(source).into_iter().map(|(_, value)| value).collect::<Vec<_>>();
         assert_eq!(
-            (told(MemberId(1)), told(MemberId::OUTSIDE)),
+            (values(MemberId(1)), values(MemberId::SOURCE)),
             (vec!["regent_m2".into(), "on".into()], vec!["".into(), "off".into()])
         );
     }
 
     #[test]
-    fn a_server_that_readers_need_is_started_for_them() {
+    fn existing_logical_slots_force_logical_wal_level() {
         let server = Postgres::new(config(&[])).expect("an engine");
-        server.memory().major = 17;
+        server.state().major = 17;
         let level = |start: &Start| start.args.iter().rfind(|arg| arg.starts_with("wal_level=")).cloned();
         assert_eq!(level(&server.start()).as_deref(), Some("wal_level=replica"));
         server.heed("FATAL:  logical replication slot \"cdc\" exists, but \"wal_level\" < \"logical\"\n");

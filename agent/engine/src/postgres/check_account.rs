@@ -5,7 +5,7 @@ use super::sync_rule::ignore_triggers;
 use crate::error::EngineError;
 use crate::verify::{ACCOUNT, waits_for_account};
 
-/// Removes the cause for which the role's login to `database` was `refused`. Returns the refusal if it cannot.
+/// Fixes the cause of the role's `refused` login to `database`. Returns that error if it cannot.
 pub(super) async fn repair(admin: &Target, database: &str, refused: EngineError, call: Call) -> Result<(), EngineError> {
     let statements = match refused.sqlstate() {
         Some("28P01") => None,
@@ -17,11 +17,11 @@ pub(super) async fn repair(admin: &Target, database: &str, refused: EngineError,
         return Err(waits_for_account(&refused));
     }
     tracing::info!(account = ACCOUNT, database, "Preparing the account for consistency checks");
-    session.run(&statements.unwrap_or_else(|| create(admin.password().reveal()))).await
+    session.run(&statements.unwrap_or_else(|| create_sql(admin.password().reveal()))).await
 }
 
-/// An existing role is replaced, because whoever created it could be its member.
-fn create(password: &str) -> String {
+/// An existing role is replaced, because its creator could be a member of it.
+fn create_sql(password: &str) -> String {
     format!(
         "DO $$ BEGIN IF to_regrole('{ACCOUNT}') IS NOT NULL THEN DROP OWNED BY {ACCOUNT}; DROP ROLE {ACCOUNT}; END IF; END $$; \
          CREATE ROLE {ACCOUNT} LOGIN BYPASSRLS IN ROLE pg_read_all_data PASSWORD {}; ALTER ROLE {ACCOUNT} SET lc_messages = 'C'; \

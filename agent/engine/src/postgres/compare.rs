@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::as_owner;
-use super::session::{Lease, Target, literal};
+use super::session::{SessionGuard, Target, literal};
 use crate::error::EngineError;
 
 /// Under these settings every type prints its stored value exactly, and the same on every server.
-const OUTPUT: [(&str, &str); 9] = [
+const OUTPUT_SETTINGS: [(&str, &str); 9] = [
     ("DateStyle", "ISO"),
     ("IntervalStyle", "postgres"),
     ("TimeZone", "UTC"),
@@ -20,7 +20,7 @@ const OUTPUT: [(&str, &str); 9] = [
 ];
 
 /// Common table expressions for the users' schemas and relations. Extensions and types create their members themselves.
-const USERS: &str = "\
+const USER_OBJECTS: &str = "\
     WITH space AS (SELECT oid FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema$|regent_move_in)'), \
     made AS (SELECT classid, objid FROM pg_depend WHERE deptype = 'e' OR deptype = 'i' AND classid <> 'pg_class'::regclass), \
     rel AS (SELECT * FROM pg_class WHERE relnamespace IN (TABLE space) AND relkind NOT IN ('i', 'I') \
@@ -58,7 +58,7 @@ pub(super) const REORDERED: &str = "\
         FROM pg_attribute a WHERE attrelid = child.oid AND attnum > 0 AND NOT attisdropped) \
     UNION SELECT inhrelid FROM pg_inherits JOIN reordered ON oid = inhparent) TABLE reordered";
 
-/// Something that holds rows.
+/// A table, sequence or catalog whose rows are compared.
 pub(super) struct Relation {
     pub(super) name: String,
     pub(super) is_table: bool,
@@ -69,7 +69,7 @@ pub(super) struct Relation {
 
 impl Relation {
     /// Runs the query with the privileges of the relation's owner.
-    pub(super) async fn digest(&self, session: &mut Lease<'_>) -> Result<String, EngineError> {
+    pub(super) async fn digest(&self, session: &mut SessionGuard<'_>) -> Result<String, EngineError> {
         if self.is_catalog {
             return Ok(session.row(&self.query).await?.text("digest").to_owned());
         }
@@ -78,36 +78,42 @@ impl Relation {
 }
 
 /// The first object of `source` that `copy` lacks, or has with another definition.
-pub(super) async fn differing_definition(source: &mut Lease<'_>, copy: &mut Lease<'_>) -> Result<Option<String>, EngineError> {
+pub(super) async fn differing_definition(
+    source: &mut SessionGuard<'_>,
+    copy: &mut SessionGuard<'_>,
+) -> Result<Option<String>, EngineError> {
     let sql = definitions("true");
-    let (wanted, found) = tokio::try_join!(source.rows(&sql), copy.rows(&sql))?;
+    let (expected, found) = tokio::try_join!(source.rows(&sql), copy.rows(&sql))?;
     let found: BTreeSet<_> = found.iter().map(|row| (row.text("name"), row.text("digest"))).collect();
-    Ok(wanted.iter().find(|row| !found.contains(&(row.text("name"), row.text("digest")))).map(|row| row.text("name").to_owned()))
+    Ok(expected
+        .iter()
+        .find(|row| !found.contains(&(row.text("name"), row.text("digest"))))
+        .map(|row| row.text("name").to_owned()))
 }
 
 /// Sessions that print values exactly.
-pub(super) fn exact(target: Target) -> Target {
-    OUTPUT.into_iter().fold(target, |target, (name, value)| target.with(name, value))
+pub(super) fn exact_output(target: Target) -> Target {
+    OUTPUT_SETTINGS.into_iter().fold(target, |target, (name, value)| target.with(name, value))
 }
 
-/// The same for a script that has run a dump before.
+/// The same settings as statements, for a script that has run a dump before.
 pub(super) fn exact_script() -> String {
-    let settings = [("client_encoding", "UTF8"), ("standard_conforming_strings", "on")].iter().chain(&OUTPUT);
+    let settings = [("client_encoding", "UTF8"), ("standard_conforming_strings", "on")].iter().chain(&OUTPUT_SETTINGS);
     settings.map(|(name, value)| format!("SET {name} = '{value}';\n")).collect()
 }
 
 /// A query for the `name` and `digest` of each object whose `relation` meets `condition`.
 pub(super) fn definitions(condition: &str) -> String {
     format!(
-        "{USERS} SELECT name COLLATE \"C\", hashtextextended(facts COLLATE \"C\", 0)::text AS digest FROM ({DEFINITIONS}) d WHERE {condition}"
+        "{USER_OBJECTS} SELECT name COLLATE \"C\", hashtextextended(facts COLLATE \"C\", 0)::text AS digest FROM ({DEFINITIONS}) d WHERE {condition}"
     )
 }
 
 /// The tables and sequences whose row of `pg_class` meets `condition`.
-pub(super) async fn relations(session: &mut Lease<'_>, condition: &str) -> Result<Vec<Relation>, EngineError> {
+pub(super) async fn relations(session: &mut SessionGuard<'_>, condition: &str) -> Result<Vec<Relation>, EngineError> {
     // By name, because inheritance can give a reloaded table another column order.
     let sql = format!(
-        "{USERS} SELECT oid::regclass AS name, relkind = 'r' AS is_table, (SELECT string_agg(format('t.%I', attname), ', ' ORDER BY attname) \
+        "{USER_OBJECTS} SELECT oid::regclass AS name, relkind = 'r' AS is_table, (SELECT string_agg(format('t.%I', attname), ', ' ORDER BY attname) \
          FROM pg_attribute WHERE attrelid = rel.oid AND attnum > 0 AND NOT attisdropped AND attgenerated <> 'v' \
          AND (relkind = 'r' OR attname <> 'log_cnt')) AS columns FROM rel WHERE relkind IN ('r', 'S') AND {condition} ORDER BY oid"
     );
@@ -132,7 +138,7 @@ fn digest(columns: &str, from: &str) -> String {
     format!("SELECT concat(count(*), ' ', sum(hashtextextended(concat(ROW({columns})) COLLATE \"C\", 0))) AS digest FROM {from}")
 }
 
-/// A statement that fails if `query` returns a row, and names what its one column says.
+/// A statement that fails if `query` returns a row. The error includes the row's only column.
 pub(super) fn assertion(query: &str) -> String {
     let body = format!(
         "DECLARE regent_found text := ({query} LIMIT 1); BEGIN IF regent_found IS NOT NULL THEN \

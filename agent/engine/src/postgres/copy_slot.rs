@@ -1,8 +1,8 @@
 //! The replication slot that retains WAL on the primary until a new clone streams.
 //!
 //! ```text
-//!   pg_basebackup makes it ──► the copy is started, replays ──► streams: dropped
-//!                     └── it keeps more than is left on the primary's volume: given up, or the primary would stand still
+//!   pg_basebackup creates the slot ──► the clone starts and replays ──► it streams: the slot is dropped
+//!                     └── the slot retains more than the primary's free space: dropped, as a full volume stops the primary
 //! ```
 //!
 //! A large, busy database writes more during a clone than any fixed limit allows, and a retry would do no better. So the limit is
@@ -11,66 +11,66 @@
 use std::time::Duration;
 
 use super::Postgres;
-use super::session::{Call, Lease, Target, literal};
+use super::session::{Call, SessionGuard, Target, literal};
 use crate::error::EngineError;
 
-/// Appended to a member's account: the slot's name. Its copy may have to replay for long before it receives.
+/// Appended to a member's account name to form the slot name. A clone may replay for a long time before it streams.
 pub(super) const COPY_SLOT: &str = "_copy";
 
-/// What the server says to a stream whose slot is taken away.
-const SENT_AWAY: &str = "terminating connection due to administrator command";
+/// The error that a stream gets when its slot is removed.
+const TERMINATED: &str = "terminating connection due to administrator command";
 
-/// What a slot keeps, bytes.
-const KEPT: &str = "pg_wal_lsn_diff(pg_current_wal_flush_lsn(), restart_lsn)";
-
-// === impl Postgres ===
+/// SQL for the bytes of WAL that a slot retains.
+const RETAINED: &str = "pg_wal_lsn_diff(pg_current_wal_flush_lsn(), restart_lsn)";
 
 impl Postgres {
-    /// On the primary: drops the slots that are of no use any more, or that it cannot afford.
-    pub(super) async fn forget_copies(&self, session: &mut Lease<'_>) {
-        // Whoever streams needs the slot of its copy no more; and one that the server has given up keeps nothing.
-        let ended = format!(
+    /// On the primary: drops clone slots that are obsolete or retain too much WAL.
+    pub(super) async fn prune_copy_slots(&self, session: &mut SessionGuard<'_>) {
+        // A streaming member no longer needs its slot, and an invalidated slot retains nothing.
+        let obsolete = format!(
             "wal_status = 'lost' OR EXISTS (SELECT FROM pg_stat_replication WHERE state = 'streaming' \
              AND slot_name = substring(application_name from '^regent_m[0-9]+') || '{COPY_SLOT}')"
         );
-        drop_slots(session, &ended).await;
-        let Some(room) = self.memory().room else { return };
-        let too_much = format!("SELECT slot_name, {KEPT}::text AS kept FROM pg_replication_slots WHERE {}", beyond(room));
-        let Ok(slots) = session.rows(&too_much).await else { return };
+        drop_slots(session, &obsolete).await;
+        let Some(free_space) = self.state().free_space else { return };
+        let sql = format!("SELECT slot_name, {RETAINED}::text AS kept FROM pg_replication_slots WHERE {}", oversized(free_space));
+        let Ok(slots) = session.rows(&sql).await else { return };
         for slot in &slots {
-            let (slot, kept) = (slot.text("slot_name"), slot.text("kept"));
-            tracing::error!(slot, kept, room, "aborting a clone: the WAL retained for it would fill this volume");
+            let (slot, retained) = (slot.text("slot_name"), slot.text("kept"));
+            tracing::error!(slot, retained, free_space, "aborting a clone: the WAL retained for it would fill this volume");
         }
         if !slots.is_empty() {
-            let end =
-                format!("SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE active AND {}", beyond(room));
-            if let Err(error) = session.run(&end).await {
+            let terminate = format!(
+                "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE active AND {}",
+                oversized(free_space)
+            );
+            if let Err(error) = session.run(&terminate).await {
                 tracing::debug!(%error, "cannot end the WAL stream of a clone");
             }
-            drop_slots(session, &beyond(room)).await;
+            drop_slots(session, &oversized(free_space)).await;
         }
     }
 }
 
-/// Copies for which more is kept than there is `room` left, bytes.
-fn beyond(room: u64) -> String {
-    format!("slot_name ~ '^regent_m[0-9]+{COPY_SLOT}$' AND {KEPT} > {room}")
+/// An SQL condition for clone slots that retain more than `free_space` bytes.
+fn oversized(free_space: u64) -> String {
+    format!("slot_name ~ '^regent_m[0-9]+{COPY_SLOT}$' AND {RETAINED} > {free_space}")
 }
 
-/// Drops the slots of copies that nobody uses and for which `which` is true. One that cannot be dropped is tried again with the next call.
-pub(super) async fn drop_slots(session: &mut Lease<'_>, which: &str) {
+/// Drops the inactive clone slots that meet `condition`. A failure is retried at the next call.
+pub(super) async fn drop_slots(session: &mut SessionGuard<'_>, condition: &str) {
     let sql = format!(
         "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
-         WHERE NOT active AND slot_name ~ '^regent_m[0-9]+{COPY_SLOT}$' AND ({which})"
+         WHERE NOT active AND slot_name ~ '^regent_m[0-9]+{COPY_SLOT}$' AND ({condition})"
     );
     if let Err(error) = session.run(&sql).await {
         tracing::debug!(%error, "cannot drop the replication slot of a clone");
     }
 }
 
-/// A copy that was sent away by the primary is told why, and what helps.
-pub(super) async fn why_it_ended(primary: &Target, account: &str, error: EngineError) -> EngineError {
-    if !error.detail.contains(SENT_AWAY) {
+/// If the primary terminated the clone, replaces the error with the cause and a remedy.
+pub(super) async fn explain_abort(primary: &Target, account: &str, error: EngineError) -> EngineError {
+    if !error.detail.contains(TERMINATED) {
         return error;
     }
     let sql = format!(
@@ -78,8 +78,8 @@ pub(super) async fn why_it_ended(primary: &Target, account: &str, error: EngineE
          WHERE slot_name = {}) AS status",
         literal(&format!("{account}{COPY_SLOT}"))
     );
-    let asked = async { primary.connect(Call::new(error.doing, Duration::from_secs(5))).await?.row(&sql).await };
-    let why = match asked.await {
+    let query = async { primary.connect(Call::new(error.doing, Duration::from_secs(5))).await?.row(&sql).await };
+    let reason = match query.await {
         Ok(row) => match row.optional("status") {
             Some("lost" | "unreserved") => {
                 format!("more was written meanwhile than its max_slot_wal_keep_size ({}) allows: raise it", row.text("most"))
@@ -89,5 +89,5 @@ pub(super) async fn why_it_ended(primary: &Target, account: &str, error: EngineE
         },
         Err(_) => return error,
     };
-    EngineError { detail: format!("the primary aborted the copy: {why}"), ..error }
+    EngineError { detail: format!("the primary aborted the copy: {reason}"), ..error }
 }

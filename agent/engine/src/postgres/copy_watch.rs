@@ -2,56 +2,53 @@
 
 use std::time::Duration;
 
-use regent_supervisor::protocol::Ask;
+use regent_supervisor::protocol::Rpc;
 use tokio::time::Instant;
 
-use super::directory::ask;
+use super::directory::request;
 use super::session::{Call, Target};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 
-/// Between two looks how far a tool is.
-const LOOK: Duration = Duration::from_millis(500);
-/// The longest one: a copy fills the line, and the question goes by the same one.
-const ANSWER: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Generous, because the progress query shares a network link that the copy saturates.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The source neither answers nor sends: its machine may stand still.
-const SILENT: Duration = Duration::from_secs(120);
-/// It answers and sends nothing: it may have to write a checkpoint first.
-const WAITS: Duration = Duration::from_secs(1800);
-/// The tool works on its own: it reads the log that is there, and syncs what has come, file by file.
-const ALONE: Duration = Duration::from_secs(12 * 3600);
+/// The source neither replies nor sends data: its machine may be frozen.
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The source replies but sends no data: it may have to write a checkpoint first.
+const NO_DATA_TIMEOUT: Duration = Duration::from_secs(1800);
+/// The tool works locally: it reads the local WAL, or syncs the received files one by one.
+const LOCAL_WORK_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 
-/// By what the source tells it.
-pub(super) enum Reads {
-    /// `pg_basebackup`, of so many bytes.
-    Copy(u64),
+/// The monitored tool, which determines how the source reports its progress.
+pub(super) enum CopyTool {
+    /// `pg_basebackup`, with the expected size in bytes.
+    Basebackup(u64),
     /// `pg_rewind`.
     Rewind,
 }
 
-/// A tool, as its source sees it.
+/// A tool's activity as the source reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct ToolActivity {
-    /// Whether the source is asked for anything.
-    reads: bool,
-    /// Bytes that were sent, or when it was asked last.
-    came: u64,
+    /// Whether the tool is reading from the source.
+    is_reading: bool,
+    /// The bytes sent (`pg_basebackup`), or the time of the last query (`pg_rewind`).
+    progress: u64,
 }
 
-// === impl Reads ===
-
-impl Reads {
-    fn doing(&self) -> &'static str {
+impl CopyTool {
+    fn action(&self) -> &'static str {
         match self {
-            Self::Copy(_) => "reclone",
+            Self::Basebackup(_) => "reclone",
             Self::Rewind => "rewind",
         }
     }
 
-    fn question(&self) -> &'static str {
+    fn progress_sql(&self) -> &'static str {
         match self {
-            Self::Copy(_) => {
+            Self::Basebackup(_) => {
                 "SELECT (count(*) > 0)::text AS reads, coalesce(max(backup_streamed), 0)::text AS came FROM pg_stat_progress_basebackup \
                  WHERE pid IN (SELECT pid FROM pg_stat_activity WHERE usename = current_user)"
             }
@@ -63,70 +60,73 @@ impl Reads {
         }
     }
 
-    fn tell(&self, host: &dyn Host, before: ToolActivity, now: ToolActivity) {
-        let Self::Copy(bytes) = self else { return };
-        if now.reads {
-            let share = (now.came as f64 / (*bytes).max(1) as f64).min(0.99);
-            host.progress(share, &format!("{} of about {} MiB copied", now.came >> 20, bytes >> 20));
-        } else if before.reads && before.came > 0 {
+    fn report_progress(&self, host: &dyn Host, before: ToolActivity, now: ToolActivity) {
+        let Self::Basebackup(bytes) = self else { return };
+        if now.is_reading {
+            let fraction = (now.progress as f64 / (*bytes).max(1) as f64).min(0.99);
+            host.progress(fraction, &format!("{} of about {} MiB copied", now.progress >> 20, bytes >> 20));
+        } else if before.is_reading && before.progress > 0 {
             host.progress(0.99, "copied, writing it to the disk");
         }
     }
 }
 
-/// Runs a tool that reads from `source`, as long as it comes further.
+/// Runs a tool that reads from `source`, and cancels it if it stalls.
 pub(super) async fn watch(
     host: &dyn Host,
     source: &Target,
-    what: Reads,
+    kind: CopyTool,
     tool: impl Future<Output = Result<(), EngineError>>,
 ) -> Result<(), EngineError> {
     let stalled = tokio::select! {
-        ended = tool => return ended,
-        stalled = stalls(host, source, &what) => stalled,
+        result = tool => return result,
+        stalled = wait_for_stall(host, source, &kind) => stalled,
     };
-    if let Err(error) = ask(host, Ask::CancelJob, ANSWER).await {
+    if let Err(error) = request(host, Rpc::CancelJob, REPLY_TIMEOUT).await {
         tracing::debug!(%error, "The aborted tool may still be running");
     }
     Err(stalled)
 }
 
-/// Ends only when the tool has stalled.
-async fn stalls(host: &dyn Host, source: &Target, what: &Reads) -> EngineError {
-    let mut seen = ToolActivity::default();
-    let (mut moved, mut heard) = (Instant::now(), Instant::now());
+async fn wait_for_stall(host: &dyn Host, source: &Target, kind: &CopyTool) -> EngineError {
+    let mut last = ToolActivity::default();
+    let (mut progress_at, mut reply_at) = (Instant::now(), Instant::now());
     loop {
-        tokio::time::sleep(LOOK).await;
-        match look(source, what).await {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        match poll(source, kind).await {
             Ok(now) => {
-                heard = Instant::now();
-                if now != seen {
-                    what.tell(host, seen, now);
-                    (seen, moved) = (now, heard);
+                reply_at = Instant::now();
+                if now != last {
+                    kind.report_progress(host, last, now);
+                    (last, progress_at) = (now, reply_at);
                 }
             }
             Err(error) if matches!(error.fault, Fault::Timeout | Fault::Unreachable) => {}
-            // It lives, and lets nobody in who only asks: nothing speaks against the tool.
-            Err(_) => (moved, heard) = (Instant::now(), Instant::now()),
+            // The source is up but rejects the query, which is no evidence of a stall.
+            Err(_) => (progress_at, reply_at) = (Instant::now(), Instant::now()),
         }
-        if let Some(why) = hopeless(seen.reads, moved.elapsed(), heard.elapsed()) {
-            return EngineError::new(what.doing(), Fault::Timeout, format!("{why} for {} min", moved.elapsed().as_secs() / 60));
+        if let Some(reason) = stall_reason(last.is_reading, progress_at.elapsed(), reply_at.elapsed()) {
+            return EngineError::new(
+                kind.action(),
+                Fault::Timeout,
+                format!("{reason} for {} min", progress_at.elapsed().as_secs() / 60),
+            );
         }
     }
 }
 
-async fn look(source: &Target, what: &Reads) -> Result<ToolActivity, EngineError> {
-    let mut session = source.connect(Call::new(what.doing(), ANSWER)).await?;
-    let row = session.row(what.question()).await?;
-    Ok(ToolActivity { reads: row.flag("reads"), came: row.parse("came").unwrap_or(0) })
+async fn poll(source: &Target, kind: &CopyTool) -> Result<ToolActivity, EngineError> {
+    let mut session = source.connect(Call::new(kind.action(), REPLY_TIMEOUT)).await?;
+    let row = session.row(kind.progress_sql()).await?;
+    Ok(ToolActivity { is_reading: row.flag("reads"), progress: row.parse("came").unwrap_or(0) })
 }
 
-/// Why a tool is given up that has not come further for so long, and whose source was not heard for `unheard`.
-fn hopeless(reads: bool, still: Duration, unheard: Duration) -> Option<&'static str> {
-    match reads {
-        true if still.min(unheard) > SILENT => Some("the source neither answered nor sent anything"),
-        true if still > WAITS => Some("the source sent nothing"),
-        false if still > ALONE => Some("the tool neither requested data nor exited"),
+/// Why to abort a tool that has made no progress for `idle`, if its source has not replied for `no_reply`.
+fn stall_reason(is_reading: bool, idle: Duration, no_reply: Duration) -> Option<&'static str> {
+    match is_reading {
+        true if idle.min(no_reply) > UNREACHABLE_TIMEOUT => Some("the source neither answered nor sent anything"),
+        true if idle > NO_DATA_TIMEOUT => Some("the source sent nothing"),
+        false if idle > LOCAL_WORK_TIMEOUT => Some("the tool neither requested data nor exited"),
         _ => None,
     }
 }
@@ -136,14 +136,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tool_is_given_up_only_when_nothing_moves_for_as_long_as_that_may_take() {
+    fn tool_is_aborted_only_after_the_timeout_of_its_phase() {
         let minutes = |minutes: u64| Duration::from_secs(minutes * 60);
         let now = Duration::ZERO;
-        assert_eq!(hopeless(true, minutes(29), now), None, "a checkpoint comes first");
-        assert!(hopeless(true, minutes(31), now).is_some());
-        assert!(hopeless(true, minutes(3), minutes(3)).is_some(), "its machine stands still");
-        assert_eq!(hopeless(true, now, minutes(3)), None);
-        assert_eq!(hopeless(false, minutes(11 * 60), minutes(3)), None, "it syncs a large directory");
-        assert!(hopeless(false, minutes(13 * 60), now).is_some());
+        assert_eq!(stall_reason(true, minutes(29), now), None, "a checkpoint comes first");
+        assert!(stall_reason(true, minutes(31), now).is_some());
+        assert!(stall_reason(true, minutes(3), minutes(3)).is_some(), "its machine stands still");
+        assert_eq!(stall_reason(true, now, minutes(3)), None);
+        assert_eq!(stall_reason(false, minutes(11 * 60), minutes(3)), None, "it syncs a large directory");
+        assert!(stall_reason(false, minutes(13 * 60), now).is_some());
     }
 }

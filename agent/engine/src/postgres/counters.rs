@@ -1,6 +1,6 @@
 //! PostgreSQL statistics counters, for monitoring.
 
-use regent_core::counts::Counts;
+use regent_core::counts::ServerCounters;
 
 use super::Postgres;
 use super::session::Call;
@@ -19,20 +19,18 @@ const SQL: &str = "\
            sum(temp_files)::bigint AS temporary \
     FROM pg_stat_database";
 
-/// Looks at every file of every database.
+/// Expensive: it stats every file of every database.
 const SIZES: &str = "SELECT datname, pg_database_size(oid) AS bytes FROM pg_database WHERE datallowconn AND datconnlimit <> -2 AND NOT datistemplate";
 
-// === impl Postgres ===
-
 impl Postgres {
-    pub(super) async fn counts_now(&self, sizes: bool, call: Call) -> Result<Counts, EngineError> {
-        // A session of its own: the kept ones are never to wait for statistics.
+    pub(super) async fn counts_now(&self, sizes: bool, call: Call) -> Result<ServerCounters, EngineError> {
+        // A new session, so that the persistent ones never wait for statistics.
         let mut session = self.status.target().connect(call).await?;
         let row = session.row(SQL).await?;
-        // They may take longer than all else, and are left out then.
+        // The sizes can be slow to read, and are then omitted.
         let databases = if sizes { session.rows(SIZES).await.unwrap_or_default() } else { Vec::new() };
         let sized = databases.iter().filter_map(|row| Some((row.text("datname").to_owned(), row.parse("bytes")?)));
-        Ok(Counts {
+        Ok(ServerCounters {
             connections: row.parse("connections"),
             connections_max: row.parse("most"),
             transactions: row.parse("ended"),

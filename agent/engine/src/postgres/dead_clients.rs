@@ -8,13 +8,11 @@ use super::session::Call;
 use crate::error::EngineError;
 use crate::tcp_table;
 
-// === impl Postgres ===
-
 impl Postgres {
     pub(super) async fn end_dead_clients_now(&self, call: Call) -> Result<(), EngineError> {
         // Reading the table takes milliseconds even when it is empty, which is too much for an idle agent.
         let retries = tcp_table::retries();
-        let before = std::mem::replace(&mut self.memory().tcp_retries, retries);
+        let before = std::mem::replace(&mut self.state().tcp_retries, retries);
         if retries.is_some() && retries == before {
             return Ok(());
         }

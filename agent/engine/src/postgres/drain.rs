@@ -32,14 +32,12 @@ fn terminate_idle_sql() -> String {
     )
 }
 
-// === impl Postgres ===
-
 impl Postgres {
     /// Refuses new client sessions, and closes the others between two statements.
     pub(super) async fn drain_clients(&self) -> Result<(), EngineError> {
         let call = Call::new("drain client sessions", REPLY_GRACE);
         let mut session = self.control.lock(call).await?;
-        self.write_word(&mut session, false).await?;
+        self.set_client_access(&mut session, false).await?;
         self.control.target().barrier(&call).await?;
         let sql = terminate_idle_sql();
         while !session.rows(&sql).await?.is_empty() {
@@ -48,7 +46,7 @@ impl Postgres {
         Ok(())
     }
 
-    /// See [`crate::traits::Replication::close_clients`].
+    /// See [`crate::object_checks::Replication::close_clients`].
     pub(super) async fn close_remote_clients(&self, call: Call) -> Result<(), EngineError> {
         let sql = format!(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE {IS_CLIENT} AND client_addr IS NOT NULL AND pg_is_in_recovery()"

@@ -2,49 +2,48 @@
 
 mod facts;
 mod inherited;
-pub(super) mod outside;
+pub(super) mod source;
 
 use regent_core::{EngineKind, Position};
 
 use self::facts::Facts;
 use crate::error::EngineError;
-use crate::examine::{Access, Examined, Finding, Heritage, Holdings, is_taken};
+use crate::examine::{Finding, PreflightReport, ServerPosition, SocketLogin, SourceProfile, is_managed};
 
-/// Beyond it the least size of the WAL would have to be raised on every member.
+/// Larger WAL segments would require raising `min_wal_size` on every member.
 const LARGEST_SEGMENT: u64 = 32 << 20;
 
-/// Libraries of other products that promote by themselves.
-const MANAGERS: [&str; 3] = ["repmgr", "pg_auto_failover", "pgautofailover"];
+/// Preloaded libraries of other HA managers, which promote on their own.
+const HA_MANAGERS: [&str; 3] = ["repmgr", "pg_auto_failover", "pgautofailover"];
 
-pub(crate) async fn examine(access: &Access) -> Result<Examined, EngineError> {
-    Ok(conclude(&Facts::read(access).await?))
+pub(crate) async fn examine(access: &SocketLogin) -> Result<PreflightReport, EngineError> {
+    Ok(build_report(&Facts::read(access).await?))
 }
 
-/// All that follows from the facts.
-fn conclude(facts: &Facts) -> Examined {
+fn build_report(facts: &Facts) -> PreflightReport {
     let (settings, file) = inherited::settings(facts);
     let mut files = inherited::certificates(facts);
     files.push(file);
-    let heritage = Heritage {
+    let inherited = SourceProfile {
         version: facts.version.clone(),
         superuser: facts.superuser.clone(),
         upstream: facts.upstream.clone(),
         writable: !facts.in_recovery,
-        held: Holdings { system_id: facts.system_id.clone(), position: facts.position.clone().map(Position::Postgres) },
-        followers: facts.followers.clone(),
+        held: ServerPosition { system_id: facts.system_id.clone(), position: facts.position.clone().map(Position::Postgres) },
+        followers: facts.standbys.clone(),
         settings,
         files,
-        rules: (!facts.rules.is_empty()).then(|| facts.doors.clone()),
-        taken: facts.settings.iter().filter(|(name, _)| is_taken(EngineKind::Postgres, name)).cloned().collect(),
-        ..Heritage::default()
+        rules: (!facts.custom_rules.is_empty()).then(|| facts.auth_files.clone()),
+        taken: facts.settings.iter().filter(|(name, _)| is_managed(EngineKind::Postgres, name)).cloned().collect(),
+        ..SourceProfile::default()
     };
-    let holds = format!("{} databases, {} roles", facts.databases.len(), facts.roles);
-    Examined { findings: judge(facts), holds, heritage }
+    let summary = format!("{} databases, {} roles", facts.databases.len(), facts.roles);
+    PreflightReport { findings: evaluate(facts), holds: summary, heritage: inherited }
 }
 
-fn judge(facts: &Facts) -> Vec<Finding> {
+fn evaluate(facts: &Facts) -> Vec<Finding> {
     let about = Finding::about;
-    let mut all: Vec<Finding> = [
+    let mut findings: Vec<Finding> = [
         about(
             true,
             &facts.tablespaces,
@@ -57,7 +56,7 @@ fn judge(facts: &Facts) -> Vec<Finding> {
             "unlogged tables and sequences would lose their contents: a member's server begins as a standby, which empties them",
             "ALTER TABLE or ALTER SEQUENCE … SET LOGGED, or TRUNCATE where the rows do not matter",
         ),
-        about(true, &facts.names_taken, "roles with names that Regent reserves", "ALTER ROLE … RENAME TO …, or drop them"),
+        about(true, &facts.reserved_roles, "roles with names that Regent reserves", "ALTER ROLE … RENAME TO …, or drop them"),
         about(
             true,
             &facts.logical_slots,
@@ -72,13 +71,13 @@ fn judge(facts: &Facts) -> Vec<Finding> {
         ),
         about(
             true,
-            &facts.followers,
+            &facts.standbys,
             "standbys or backups stream from it",
             "run `regent adopt --set-aside` on its replicas' machines to stop them and keep their data; stop any other consumers",
         ),
         about(
             true,
-            &facts.resorted,
+            &facts.stale_collations,
             "the collation has changed since the indexes were built",
             "REINDEX DATABASE in each, then ALTER DATABASE … REFRESH COLLATION VERSION",
         ),
@@ -98,55 +97,61 @@ fn judge(facts: &Facts) -> Vec<Finding> {
     .into_iter()
     .flatten()
     .collect();
-    if !facts.rules.is_empty() {
-        all.extend(about(
+    if !facts.custom_rules.is_empty() {
+        findings.extend(about(
             true,
-            &facts.misread,
+            &facts.rule_errors,
             "its client authentication rules, which would be migrated, have errors",
             "correct or remove these lines, then SELECT pg_reload_conf()",
         ));
     }
-    all.extend(state(facts));
+    findings.extend(check_state(facts));
     let preloaded = facts.setting("shared_preload_libraries");
-    if MANAGERS.iter().any(|manager| preloaded.contains(manager)) {
-        all.push(Finding::refuse(
+    if HA_MANAGERS.iter().any(|manager| preloaded.contains(manager)) {
+        findings.push(Finding::blocker(
             format!("another HA manager controls this server (shared_preload_libraries: {preloaded})"),
             "stop it, and remove it from shared_preload_libraries",
         ));
     }
-    all
+    findings
 }
 
-fn state(facts: &Facts) -> Vec<Finding> {
-    let mut all = Vec::new();
+fn check_state(facts: &Facts) -> Vec<Finding> {
+    let mut findings = Vec::new();
     if facts.in_recovery {
-        all.push(Finding::refuse("it is a standby of another server", "adopt that one, or promote this one first (pg_promote)"));
+        findings.push(Finding::blocker(
+            "it is a standby of another server",
+            "adopt that one, or promote this one first (pg_promote)",
+        ));
     }
-    if facts.segment > LARGEST_SEGMENT {
-        all.push(Finding::refuse(
-            format!("its WAL has segments of {} MiB", facts.segment >> 20),
+    if facts.segment_bytes > LARGEST_SEGMENT {
+        findings.push(Finding::blocker(
+            format!("its WAL has segments of {} MiB", facts.segment_bytes >> 20),
             "shut it down cleanly, then pg_resetwal --wal-segsize=16",
         ));
     }
-    if facts.prepared > 0 {
-        all.push(Finding::tell(
-            format!("{} prepared transactions will keep holding their locks", facts.prepared),
+    if facts.prepared_xacts > 0 {
+        findings.push(Finding::warning(
+            format!("{} prepared transactions will keep holding their locks", facts.prepared_xacts),
             "pg_prepared_xacts lists them: COMMIT PREPARED or ROLLBACK PREPARED",
         ));
     }
-    if !facts.pending.is_empty() {
-        all.push(Finding::tell(
-            format!("settings that are pending a restart will take effect: {}", crate::examine::some(&facts.pending)),
+    if !facts.pending_restart.is_empty() {
+        findings.push(Finding::warning(
+            format!(
+                "settings that are pending a restart will take effect: {}",
+                crate::examine::short_list(&facts.pending_restart)
+            ),
             "",
         ));
     }
     if !facts.checksums {
-        all.push(Finding::tell(
+        findings.push(Finding::warning(
             "data checksums are off: disk corruption goes undetected",
             "pg_checksums --enable while it is stopped, before the adoption",
         ));
     }
-    all
+    findings
 }
 
 #[cfg(test)]
@@ -157,68 +162,71 @@ mod tests {
         list.iter().map(|name| (*name).to_owned()).collect()
     }
 
-    fn good() -> Facts {
-        Facts { checksums: true, segment: 16 << 20, ..Facts::default() }
+    fn healthy() -> Facts {
+        Facts { checksums: true, segment_bytes: 16 << 20, ..Facts::default() }
     }
 
-    /// Exactly this is refused, with a remedy.
-    fn says(facts: &Facts, words: &str) {
-        let all: Vec<Finding> = judge(facts).into_iter().filter(|finding| finding.refuses).collect();
-        assert!(all.len() == 1 && all[0].what.contains(words) && !all[0].remedy.is_empty(), "{all:?}");
-    }
-
-    #[test]
-    fn an_ordinary_server_is_not_refused() {
-        assert_eq!(judge(&good()), []);
+    /// Asserts that exactly one finding blocks the adoption, and that it has a remedy.
+    fn assert_refused(facts: &Facts, expected: &str) {
+        let findings: Vec<Finding> = evaluate(facts).into_iter().filter(|finding| finding.refuses).collect();
+        assert!(findings.len() == 1 && findings[0].what.contains(expected) && !findings[0].remedy.is_empty(), "{findings:?}");
     }
 
     #[test]
-    fn a_standby_is_refused() {
-        says(&Facts { in_recovery: true, ..good() }, "standby of another server");
+    fn ordinary_server_passes() {
+        assert_eq!(evaluate(&healthy()), []);
     }
 
     #[test]
-    fn slots_that_nobody_could_serve_are_refused_by_name() {
-        says(&Facts { logical_slots: names(&["debezium"]), ..good() }, "debezium");
-        says(&Facts { physical_slots: names(&["standby1"]), ..good() }, "standby1");
+    fn standby_is_refused() {
+        assert_refused(&Facts { in_recovery: true, ..healthy() }, "standby of another server");
     }
 
     #[test]
-    fn tablespaces_and_names_of_regents_own_are_refused() {
-        says(&Facts { tablespaces: names(&["fast"]), ..good() }, "fast");
-        says(&Facts { names_taken: names(&["regent_m1"]), ..good() }, "regent_m1");
+    fn replication_slots_are_refused_by_name() {
+        assert_refused(&Facts { logical_slots: names(&["debezium"]), ..healthy() }, "debezium");
+        assert_refused(&Facts { physical_slots: names(&["standby1"]), ..healthy() }, "standby1");
     }
 
     #[test]
-    fn rows_that_the_first_start_would_take_away_are_refused() {
-        says(&Facts { unlogged: names(&["shop.cache"]), ..good() }, "shop.cache");
+    fn tablespaces_and_reserved_role_names_are_refused() {
+        assert_refused(&Facts { tablespaces: names(&["fast"]), ..healthy() }, "fast");
+        assert_refused(&Facts { reserved_roles: names(&["regent_m1"]), ..healthy() }, "regent_m1");
     }
 
     #[test]
-    fn indexes_in_another_order_are_refused() {
-        says(&Facts { resorted: names(&["shop"]), ..good() }, "collation has changed");
+    fn unlogged_tables_with_rows_are_refused() {
+        assert_refused(&Facts { unlogged: names(&["shop.cache"]), ..healthy() }, "shop.cache");
     }
 
     #[test]
-    fn large_segments_other_managers_and_readers_are_refused() {
-        says(&Facts { segment: 64 << 20, ..good() }, "64 MiB");
-        says(&Facts { followers: names(&["walreceiver from 10.0.0.2"]), ..good() }, "walreceiver");
-        says(&Facts { settings: vec![("shared_preload_libraries".into(), "repmgr".into())], ..good() }, "another HA manager");
+    fn collation_change_is_refused() {
+        assert_refused(&Facts { stale_collations: names(&["shop"]), ..healthy() }, "collation has changed");
     }
 
     #[test]
-    fn what_people_should_know_is_told_and_keeps_nobody_from_adopting() {
+    fn large_segments_ha_managers_and_standbys_are_refused() {
+        assert_refused(&Facts { segment_bytes: 64 << 20, ..healthy() }, "64 MiB");
+        assert_refused(&Facts { standbys: names(&["walreceiver from 10.0.0.2"]), ..healthy() }, "walreceiver");
+        assert_refused(
+            &Facts { settings: vec![("shared_preload_libraries".into(), "repmgr".into())], ..healthy() },
+            "another HA manager",
+        );
+    }
+
+    #[test]
+    fn warnings_do_not_block_adoption() {
         let facts = Facts {
             without_password: names(&["postgres"]),
             extensions: names(&["postgis 3.3.2"]),
-            prepared: 1,
-            pending: names(&["max_connections"]),
+            prepared_xacts: 1,
+            pending_restart: names(&["max_connections"]),
             ..Facts::default()
         };
-        let told = judge(&facts);
-        assert!(told.iter().all(|finding| !finding.refuses), "{told:?}");
-        for words in ["postgres", "postgis 3.3.2", "prepared", "max_connections", "checksums"] {
-            assert!(told.iter().any(|finding| finding.what.contains(words)), "{words}: {told:?}");
+        let findings = evaluate(&facts);
+        assert!(findings.iter().all(|finding| !finding.refuses), "{findings:?}");
+        for expected in ["postgres", "postgis 3.3.2", "prepared", "max_connections", "checksums"] {
+            assert!(findings.iter().any(|finding| finding.what.contains(expected)), "{expected}: {findings:?}");
         }
     }
 }

@@ -1,9 +1,9 @@
 //! A PostgreSQL source server: see [`crate::external`].
 //!
 //! ```text
-//!   close   pg_hba.conf kept beside it ─► rules that let only Regent in ─► read-only by default ─► in force
-//!           ─► everybody's session is ended ─► a record after the last commit
-//!   open    what was kept, again
+//!   close   back up pg_hba.conf ─► write rules that admit only Regent ─► read-only by default ─► reload
+//!           ─► terminate all client sessions ─► write a WAL record after the last commit
+//!   open    restore the backup
 //! ```
 //!
 //! A running primary cannot be made read-only, but it can reject clients. `pg_hba.conf` survives a restart and is not replicated
@@ -19,57 +19,57 @@ use regent_core::position::Lsn;
 use regent_core::{MemberId, Position};
 use tokio::time::Instant;
 
-use super::session::{Call, Lease, PersistentConnection, Target, literal};
+use super::session::{Call, PersistentConnection, SessionGuard, Target, literal};
 use super::{Postgres, examine, sync_rule, wal};
 use crate::config::{Config, replication_account};
 use crate::error::{EngineError, Fault};
-use crate::examine::Examined;
-use crate::external::{ExternalServer, Look, Permit, Place};
+use crate::examine::PreflightReport;
+use crate::external::{ExternalServer, Permit, SourceEndpoint, SourceStatus};
 use crate::host::Host;
 use crate::replication_tls;
 
-/// How the rules begin by which it is closed.
-const MARK: &str = "# Closed by regent";
-/// Appended to the name of the file with the rules: what stood there.
-const KEPT: &str = ".regent-open";
-/// Accounts and settings: somebody may hold a lock for a while.
-const CHANGES: Duration = Duration::from_secs(30);
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
-/// Regent's own account gets in within this, or the server is opened again.
-const ENTERS: Duration = Duration::from_secs(2);
+/// The start of a fenced server's `pg_hba.conf`.
+const FENCE_MARKER: &str = "# Closed by regent";
+/// The suffix of the backup of the original `pg_hba.conf`.
+const BACKUP_SUFFIX: &str = ".regent-open";
+/// For account and parameter changes, which may have to wait for a lock.
+const DDL_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// If Regent's account cannot log in within this after fencing, the fence is removed.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Everybody's sessions but this one. Members only ask there, and receive.
+/// All other sessions, except those of members, which only query and stream.
 const SESSIONS: &str = "FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND datid IS NOT NULL \
      AND backend_type NOT IN ('walsender', 'autovacuum worker') AND coalesce(usename, '') !~ '^regent_m[0-9]+$'";
 
-pub(super) const RULES: &str = "SELECT current_setting('hba_file') AS file, \
+pub(super) const HBA_STATE: &str = "SELECT current_setting('hba_file') AS file, \
      (pg_read_binary_file(current_setting('hba_file'), 0, 18, true) = '# Closed by regent'::bytea)::text AS closed";
 
-/// What is on disk of the closing.
-const SHUT: &str = "SELECT (SELECT setting FROM pg_file_settings WHERE name = 'default_transaction_read_only' \
+/// The persisted read-only default, and the preconditions for fencing.
+const FENCE_STATE: &str = "SELECT (SELECT setting FROM pg_file_settings WHERE name = 'default_transaction_read_only' \
      AND sourcefile LIKE '%postgresql.auto.conf' ORDER BY seqno DESC LIMIT 1) AS quiet, \
      (SELECT error FROM pg_hba_file_rules WHERE error IS NOT NULL LIMIT 1) AS wrong, \
      (SELECT subname::text FROM pg_stat_subscription WHERE pid IS NOT NULL LIMIT 1) AS subscription, \
      (SELECT count(*) > 0 FROM pg_roles WHERE rolname = 'regent')::text AS known";
-const QUIET: &str = "ALTER SYSTEM SET default_transaction_read_only = on";
-const NOT_QUIET: &str = "ALTER SYSTEM RESET default_transaction_read_only";
+const SET_READ_ONLY: &str = "ALTER SYSTEM SET default_transaction_read_only = on";
+const RESET_READ_ONLY: &str = "ALTER SYSTEM RESET default_transaction_read_only";
 
-/// Over the network: by a person's account, and by Regent's own while it is closed.
+/// A remote source server. It is accessed with the operator's account, or with Regent's while it is fenced.
 pub(super) struct Server {
     config: Config,
-    place: Place,
+    endpoint: SourceEndpoint,
     target: Target,
-    ours: Target,
-    looks: PersistentConnection,
-    looks_closed: PersistentConnection,
+    admin: Target,
+    status: PersistentConnection,
+    admin_status: PersistentConnection,
 }
 
-/// An SQL expression for a file as it is.
+/// An SQL expression for a file's raw contents.
 fn content(file: &str) -> String {
     format!("pg_read_binary_file({})", literal(file))
 }
 
-/// A batch that puts `text`, an SQL expression of type bytea, into the file. One transaction: what is exported is gone from the database again.
+/// SQL that writes `text`, a bytea expression, to the file. It is one transaction, so the large object never remains.
 fn write_sql(file: &str, text: &str) -> String {
     let path = literal(file);
     format!(
@@ -79,51 +79,49 @@ fn write_sql(file: &str, text: &str) -> String {
     )
 }
 
-/// For the server's shell: the file, and its name in its directory, are on disk when this has ended.
+/// A shell command for the server's host that syncs the file and its directory entry.
 fn sync_command(file: &str) -> String {
     let quoted = |path: &str| format!("'{}'", path.replace('\'', r"'\''"));
     let directory = file.rsplit_once('/').map_or(".", |(directory, _)| directory);
     format!("cat > /dev/null; sync {} {} || sync", quoted(file), quoted(directory))
 }
 
-// === impl Server ===
-
 impl Server {
-    pub(super) fn new(config: &Config, place: &Place) -> Self {
-        let target = Target::to_member(config, Some(MemberId::OUTSIDE), &place.host, place.port).with("lc_messages", "C");
-        let target = target.only_verified(place.is_site);
-        let ours = target.clone().for_user("regent", &config.admin_password).for_superuser();
-        let target = target.for_user(&place.login, &place.password);
-        let looks = |target: &Target| PersistentConnection::new(target.clone().with("statement_timeout", "5000"));
-        let (looks, looks_closed) = (looks(&target), looks(&ours));
-        Self { config: config.clone(), place: place.clone(), target, ours, looks, looks_closed }
+    pub(super) fn new(config: &Config, endpoint: &SourceEndpoint) -> Self {
+        let target = Target::to_member(config, Some(MemberId::SOURCE), &endpoint.host, endpoint.port).with("lc_messages", "C");
+        let target = target.only_verified(endpoint.is_site);
+        let admin = target.clone().for_user("regent", &config.admin_password).for_superuser();
+        let target = target.for_user(&endpoint.login, &endpoint.password);
+        let status = |target: &Target| PersistentConnection::new(target.clone().with("statement_timeout", "5000"));
+        let (status, admin_status) = (status(&target), status(&admin));
+        Self { config: config.clone(), endpoint: endpoint.clone(), target, admin, status, admin_status }
     }
 
-    /// By the person's account; where only Regent gets in, by its own.
-    async fn connect(&self, call: Call) -> Result<(Lease<'_>, &Target), EngineError> {
+    /// Connects with the operator's account, or with Regent's if that is denied.
+    async fn connect(&self, call: Call) -> Result<(SessionGuard<'_>, &Target), EngineError> {
         match self.target.connect(call).await {
             Ok(session) => Ok((session, &self.target)),
             Err(refused) if refused.fault == Fault::Denied => {
-                let entered = self.ours.connect(call).await;
-                entered.map(|session| (session, &self.ours)).map_err(|_| self.not_in(refused))
+                let fallback = self.admin.connect(call).await;
+                fallback.map(|session| (session, &self.admin)).map_err(|_| self.with_context(refused))
             }
-            Err(error) => Err(self.not_in(error)),
+            Err(error) => Err(self.with_context(error)),
         }
     }
 
-    fn not_in(&self, error: EngineError) -> EngineError {
-        let Place { host, port, login, .. } = &self.place;
+    fn with_context(&self, error: EngineError) -> EngineError {
+        let SourceEndpoint { host, port, login, .. } = &self.endpoint;
         EngineError { detail: format!("{host}:{port} as {login}: {}", error.detail), ..error }
     }
 
-    async fn look_by(&self, looks: &PersistentConnection, call: Call) -> Result<Look, EngineError> {
-        let mut session = looks.lock(call).await?;
+    async fn read_status(&self, connection: &PersistentConnection, call: Call) -> Result<SourceStatus, EngineError> {
+        let mut session = connection.lock(call).await?;
         let progress = wal::progress(&mut session).await?;
         let position = wal::reported(&mut session, &progress).await?;
         let facts = "SELECT (SELECT system_identifier::text FROM pg_control_system()) AS system_id, current_setting('server_version') AS version";
-        let (facts, rules) = (session.row(facts).await?, session.row(RULES).await?);
+        let (facts, rules) = (session.row(facts).await?, session.row(HBA_STATE).await?);
         let standby = "it is a standby of another server: set `move_in.from` to its primary, or promote it";
-        Ok(Look {
+        Ok(SourceStatus {
             position: Position::Postgres(position),
             system_id: facts.text("system_id").to_owned(),
             version: facts.text("version").to_owned(),
@@ -134,8 +132,8 @@ impl Server {
         })
     }
 
-    /// It is on disk when this returns.
-    async fn write(&self, session: &mut Lease<'_>, file: &str, text: &str) -> Result<(), EngineError> {
+    /// Writes a file on the server durably.
+    async fn write(&self, session: &mut SessionGuard<'_>, file: &str, text: &str) -> Result<(), EngineError> {
         let rows = session.rows(&write_sql(file, text)).await?;
         if !rows.last().is_some_and(|row| row.flag("written")) {
             return Err(session.call().error(Fault::Server, format!("{file} was not written correctly")));
@@ -143,56 +141,56 @@ impl Server {
         session.run(&format!("COPY (SELECT 1) TO PROGRAM {}", literal(&sync_command(file)))).await
     }
 
-    /// Only Regent gets in, and members, who receive the rest.
-    fn closed_rules(&self, file: &str) -> String {
+    /// A `pg_hba.conf` that admits only Regent and the members, which still need the remaining WAL.
+    fn fenced_rules(&self, file: &str) -> String {
         format!(
-            "{MARK}: its clients go to the cluster {}.\n# To open it again: cp '{file}{KEPT}' '{file}'; pg_ctl reload; then, as superuser,\n\
-             # {NOT_QUIET}; SELECT pg_reload_conf()\n\
+            "{FENCE_MARKER}: its clients go to the cluster {}.\n# To open it again: cp '{file}{BACKUP_SUFFIX}' '{file}'; pg_ctl reload; then, as superuser,\n\
+             # {RESET_READ_ONLY}; SELECT pg_reload_conf()\n\
              host all regent all md5\nhost replication +regent_replicas all md5\nhost postgres +regent_replicas all md5\n",
             self.config.cluster.replace(|letter: char| letter.is_control(), " "),
         )
     }
 
-    /// Before anything is changed. Returns the file with the rules.
-    async fn may_shut(&self, session: &mut Lease<'_>) -> Result<(String, bool), EngineError> {
-        let (rules, now, call) = (session.row(RULES).await?, session.row(SHUT).await?, session.call());
-        let (file, closed) = (rules.text("file").to_owned(), rules.flag("closed"));
+    /// Checks the preconditions, changing nothing. Returns the path of `pg_hba.conf`, and whether the server is already fenced.
+    async fn check_can_fence(&self, session: &mut SessionGuard<'_>) -> Result<(String, bool), EngineError> {
+        let (rules, state, call) = (session.row(HBA_STATE).await?, session.row(FENCE_STATE).await?, session.call());
+        let (file, is_fenced) = (rules.text("file").to_owned(), rules.flag("closed"));
         let refuse = |detail: String| Err(call.error(Fault::Refused, detail));
-        if let Some(name) = now.optional("subscription") {
+        if let Some(name) = state.optional("subscription") {
             return refuse(format!("the subscription {name} writes to it: ALTER SUBSCRIPTION … DISABLE first"));
         }
-        if let Some(wrong) = now.optional("wrong") {
-            return refuse(format!("{file} has an error, and could not be restored: correct it first ({wrong})"));
+        if let Some(error) = state.optional("wrong") {
+            return refuse(format!("{file} has an error, and could not be restored: correct it first ({error})"));
         }
-        if !closed && now.optional("quiet").is_some() {
-            return refuse(format!("default_transaction_read_only was set outside Regent: run {NOT_QUIET} first"));
+        if !is_fenced && state.optional("quiet").is_some() {
+            return refuse(format!("default_transaction_read_only was set outside Regent: run {RESET_READ_ONLY} first"));
         }
-        if !now.flag("known") {
+        if !state.flag("known") {
             return refuse("it has no Regent account yet: that is created when members are admitted".to_owned());
         }
-        Ok((file, closed))
+        Ok((file, is_fenced))
     }
 
-    /// Returns a session that gets in although nobody else does.
-    async fn bar(&self, session: &mut Lease<'_>, file: &str) -> Result<Lease<'_>, EngineError> {
-        let closed = format!("convert_to({}, 'UTF8')", literal(&self.closed_rules(file)));
-        self.write(session, file, &closed).await?;
-        // Not in a batch.
-        session.run(QUIET).await?;
+    /// Blocks client logins, and returns a new session of Regent's account.
+    async fn block_logins(&self, session: &mut SessionGuard<'_>, file: &str) -> Result<SessionGuard<'_>, EngineError> {
+        let rules = format!("convert_to({}, 'UTF8')", literal(&self.fenced_rules(file)));
+        self.write(session, file, &rules).await?;
+        // `ALTER SYSTEM` cannot run in a batch.
+        session.run(SET_READ_ONLY).await?;
         session.run("SELECT pg_reload_conf()").await?;
         let call = session.call();
         self.target.barrier(&call).await?;
-        let mut ours = self.ours.connect(Call { until: call.until.min(Instant::now() + ENTERS), ..call }).await?;
-        ours.go_on(call);
-        Ok(ours)
+        let mut admin = self.admin.connect(Call { deadline: call.deadline.min(Instant::now() + LOGIN_TIMEOUT), ..call }).await?;
+        admin.set_call(call);
+        Ok(admin)
     }
 
-    /// Takes everything back by a session that is there.
-    async fn unbar(&self, session: &mut Lease<'_>, file: &str) -> Result<(), EngineError> {
-        session.run(NOT_QUIET).await?;
-        // One batch: whoever dies in between would leave rules that are in no force, and nobody would see that.
-        let before = write_sql(file, &content(&format!("{file}{KEPT}")));
-        let rows = session.rows(&format!("{before}; SELECT pg_reload_conf()")).await?;
+    /// Removes the fence through an existing session.
+    async fn unfence(&self, session: &mut SessionGuard<'_>, file: &str) -> Result<(), EngineError> {
+        session.run(RESET_READ_ONLY).await?;
+        // One batch: a crash before the reload would leave the restored rules unloaded, and nothing would detect that.
+        let restore = write_sql(file, &content(&format!("{file}{BACKUP_SUFFIX}")));
+        let rows = session.rows(&format!("{restore}; SELECT pg_reload_conf()")).await?;
         let call = session.call();
         if !rows.iter().any(|row| row.flag("written")) {
             return Err(call.error(Fault::Server, format!("{file} was not written correctly")));
@@ -200,18 +198,18 @@ impl Server {
         self.target.barrier(&call).await
     }
 
-    async fn shut(&self, mut session: Lease<'_>) -> Result<Position, EngineError> {
+    async fn fence(&self, mut session: SessionGuard<'_>) -> Result<Position, EngineError> {
         let call = session.call();
-        let (file, closed) = self.may_shut(&mut session).await?;
-        if !closed {
-            self.write(&mut session, &format!("{file}{KEPT}"), &content(&file)).await?;
+        let (file, is_fenced) = self.check_can_fence(&mut session).await?;
+        if !is_fenced {
+            self.write(&mut session, &format!("{file}{BACKUP_SUFFIX}"), &content(&file)).await?;
         }
-        let mut ours = match self.bar(&mut session, &file).await {
-            Ok(ours) => ours,
+        let mut admin = match self.block_logins(&mut session, &file).await {
+            Ok(admin) => admin,
             Err(error) => {
-                // Nobody may get in any more, but this session is there.
-                session.go_on(Call::new("unblock the source server", CHANGES));
-                if let Err(error) = self.unbar(&mut session, &file).await {
+                // New logins may all be rejected by now, but this session is still open.
+                session.set_call(Call::new("unblock the source server", DDL_TIMEOUT));
+                if let Err(error) = self.unfence(&mut session, &file).await {
                     tracing::warn!(%error, "The changes to the source server could not be undone immediately");
                 }
                 return Err(error);
@@ -219,85 +217,85 @@ impl Server {
         };
         drop(session);
         loop {
-            ours.run(&format!("SELECT pg_terminate_backend(pid) {SESSIONS}")).await?;
-            if ours.rows(&format!("SELECT 1 {SESSIONS} LIMIT 1")).await?.is_empty() {
+            admin.run(&format!("SELECT pg_terminate_backend(pid) {SESSIONS}")).await?;
+            if admin.rows(&format!("SELECT 1 {SESSIONS} LIMIT 1")).await?.is_empty() {
                 break;
             }
-            call.pause(LOOK_AGAIN, "its clients' sessions to end").await?;
+            call.pause(POLL_INTERVAL, "its clients' sessions to end").await?;
         }
-        // An agent that was replaced may have opened it meanwhile. Its session has ended.
-        if !ours.row(RULES).await?.flag("closed") || ours.row(SHUT).await?.optional("quiet").is_none() {
+        // A replaced coordinator may have removed the fence meanwhile. Its session is terminated by now.
+        if !admin.row(HBA_STATE).await?.flag("closed") || admin.row(FENCE_STATE).await?.optional("quiet").is_none() {
             return Err(call.error(Fault::Refused, "another session re-enabled writes concurrently"));
         }
-        // Whoever was told that his commit is done has it before this record, which is whole.
-        let last = ours.row("SELECT pg_logical_emit_message(true, 'regent', 'closed')::text AS lsn").await?;
+        // Every acknowledged commit precedes this record, and the LSN is at a record boundary.
+        let last = admin.row("SELECT pg_logical_emit_message(true, 'regent', 'closed')::text AS lsn").await?;
         let last: Lsn = last.parse("lsn").ok_or_else(|| call.error(Fault::Server, "it reported no position"))?;
-        Ok(Position::Postgres(wal::on_primary(&mut ours, last).await?))
+        Ok(Position::Postgres(wal::on_primary(&mut admin, last).await?))
     }
 }
 
 #[async_trait]
 impl ExternalServer for Server {
-    async fn examine(&self, members: &[MemberId]) -> Result<Examined, EngineError> {
+    async fn examine(&self, members: &[MemberId]) -> Result<PreflightReport, EngineError> {
         let call = Call::new("query the source server", Duration::from_secs(300));
         let target = self.target.clone().with("statement_timeout", "300000");
-        let session = target.connect(call).await.map_err(|error| self.not_in(error))?;
-        examine::outside::examine(&target, session, &self.place, members).await
+        let session = target.connect(call).await.map_err(|error| self.with_context(error))?;
+        examine::source::examine(&target, session, &self.endpoint, members).await
     }
 
     async fn admit(&self, members: &[MemberId]) -> Result<(), EngineError> {
         let target = self.target.clone().for_superuser();
         let mut session = target
-            .connect(Call::new("create accounts on the source server", CHANGES))
+            .connect(Call::new("create accounts on the source server", DDL_TIMEOUT))
             .await
-            .map_err(|error| self.not_in(error))?;
-        let known = session.rows("SELECT rolname::text AS name FROM pg_roles WHERE rolname ~ '^regent(_|$)'").await?;
-        let is_known = |name: &str| known.iter().any(|row| row.text("name") == name);
-        if !is_known("regent") {
+            .map_err(|error| self.with_context(error))?;
+        let roles = session.rows("SELECT rolname::text AS name FROM pg_roles WHERE rolname ~ '^regent(_|$)'").await?;
+        let exists = |name: &str| roles.iter().any(|row| row.text("name") == name);
+        if !exists("regent") {
             let password = literal(self.config.admin_password.reveal());
             let agent = format!("CREATE ROLE regent SUPERUSER LOGIN REPLICATION PASSWORD {password};");
-            let ours = Postgres::new(self.config.clone())?.own_roles(members);
-            let remark = literal(&examine::outside::remark(&self.config.cluster));
-            return session.run(&format!("BEGIN; {agent} COMMENT ON ROLE regent IS {remark}; {ours} COMMIT")).await;
+            let member_roles = Postgres::new(self.config.clone())?.member_roles_sql(members);
+            let comment = literal(&examine::source::role_comment(&self.config.cluster));
+            return session.run(&format!("BEGIN; {agent} COMMENT ON ROLE regent IS {comment}; {member_roles} COMMIT")).await;
         }
-        // All members of a cluster have one password; and whoever follows another cluster has that one's.
-        let others = known.iter().filter_map(|row| Some(MemberId(row.text("name").strip_prefix("regent_m")?.parse().ok()?)));
-        let own = self.config.member;
-        let like = if is_known(&replication_account(own)) { own } else { others.min().unwrap_or(own) };
-        // That a member was locked out here, when this cluster served, went there with the data.
-        let lacks = |member: &&MemberId| self.place.is_site || !is_known(&replication_account(**member));
-        for member in members.iter().filter(lacks) {
-            session.run(&sync_rule::include_sql(*member, like)).await?;
+        // All members share one password, and a standby cluster has that of the cluster it replicates from.
+        let others = roles.iter().filter_map(|row| Some(MemberId(row.text("name").strip_prefix("regent_m")?.parse().ok()?)));
+        let local = self.config.member;
+        let template = if exists(&replication_account(local)) { local } else { others.min().unwrap_or(local) };
+        // A lockout from the time when this cluster was active has replicated to the other site.
+        let needs_login = |member: &&MemberId| self.endpoint.is_site || !exists(&replication_account(**member));
+        for member in members.iter().filter(needs_login) {
+            session.run(&sync_rule::include_sql(*member, template)).await?;
         }
         Ok(())
     }
 
-    async fn look(&self, deadline: Duration) -> Result<Look, EngineError> {
+    async fn look(&self, deadline: Duration) -> Result<SourceStatus, EngineError> {
         let call = Call::new("inspect the source server", deadline);
-        match self.look_by(&self.looks, call).await {
+        match self.read_status(&self.status, call).await {
             Err(refused) if refused.fault == Fault::Denied => {
-                self.look_by(&self.looks_closed, call).await.map_err(|_| self.not_in(refused))
+                self.read_status(&self.admin_status, call).await.map_err(|_| self.with_context(refused))
             }
-            looked => looked.map_err(|error| self.not_in(error)),
+            result => result.map_err(|error| self.with_context(error)),
         }
     }
 
     async fn inherit(&self, host: &dyn Host) -> Result<(), EngineError> {
-        if self.place.is_site {
-            // They lie in the data, or are said on the members.
+        if self.endpoint.is_site {
+            // The parameters are in the data directory, or in the members' configuration.
             return Ok(());
         }
-        let call = Call::new("read the source server's parameters", CHANGES);
+        let call = Call::new("read the source server's parameters", DDL_TIMEOUT);
         let (session, target) = self.connect(call).await?;
-        let file = examine::outside::settings(target, session, &self.place).await?;
+        let file = examine::source::settings(target, session, &self.endpoint).await?;
         replication_tls::write(host, vec![file]).await
     }
 
-    /// A site's primary stops, and writes first what it has only in memory.
+    /// Runs a checkpoint, because the other site's primary must flush its buffers when it stops.
     async fn prepare(&self, deadline: Duration) -> Result<(), EngineError> {
         let target = self.target.clone().for_superuser();
         let call = Call::new("prepare to stop writes on the other site", deadline);
-        target.connect(call).await.map_err(|error| self.not_in(error))?.run("CHECKPOINT").await
+        target.connect(call).await.map_err(|error| self.with_context(error))?.run("CHECKPOINT").await
     }
 
     async fn close(&self, permit: &dyn Permit, deadline: Duration) -> Result<Position, EngineError> {
@@ -306,12 +304,12 @@ impl ExternalServer for Server {
         if !permit.holds().await {
             return Err(call.error(Fault::Refused, "another agent is now the coordinator"));
         }
-        self.shut(session).await
+        self.fence(session).await
     }
 
     async fn keep_out(&self, deadline: Duration) -> Result<(), EngineError> {
-        let mut session = self.looks_closed.lock(Call::new("block clients on the old server", deadline)).await?;
-        if session.row(RULES).await?.flag("closed") {
+        let mut session = self.admin_status.lock(Call::new("block clients on the old server", deadline)).await?;
+        if session.row(HBA_STATE).await?.flag("closed") {
             session.run(&format!("SELECT pg_terminate_backend(pid) {SESSIONS}")).await?;
         }
         Ok(())
@@ -323,8 +321,8 @@ impl ExternalServer for Server {
         if !permit.holds().await {
             return Err(call.error(Fault::Refused, "another agent is now the coordinator"));
         }
-        let rules = session.row(RULES).await?;
-        if rules.flag("closed") { self.unbar(&mut session, rules.text("file")).await } else { Ok(()) }
+        let rules = session.row(HBA_STATE).await?;
+        if rules.flag("closed") { self.unfence(&mut session, rules.text("file")).await } else { Ok(()) }
     }
 }
 
@@ -335,28 +333,30 @@ mod tests {
     use crate::config::tests::config;
 
     #[test]
-    fn a_closed_server_lets_only_regent_in_and_says_how_to_open_it() {
+    fn fenced_rules_admit_only_regent_and_explain_how_to_undo() {
         let (login, password) = ("postgres".to_owned(), Secret::new("x"));
-        let place = Place { host: "old".to_owned(), port: 5432, login, password, is_site: false, closed_by_hand: false };
-        let server = Server::new(&Config { cluster: "a\nb".to_owned(), ..config(&[]) }, &place);
-        let rules = server.closed_rules("/etc/pg_hba.conf");
+        let endpoint =
+            SourceEndpoint { host: "old".to_owned(), port: 5432, login, password, is_site: false, closed_by_hand: false };
+        let server = Server::new(&Config { cluster: "a\nb".to_owned(), ..config(&[]) }, &endpoint);
+        let rules = server.fenced_rules("/etc/pg_hba.conf");
         let accounts: Vec<&str> =
             rules.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split(' ').nth(2)).collect();
         assert_eq!(accounts, ["regent", "+regent_replicas", "+regent_replicas"]);
-        assert!(rules.starts_with(MARK) && rules.contains("cp '/etc/pg_hba.conf.regent-open' '/etc/pg_hba.conf'"));
-        assert_eq!(MARK.len(), 18, "so much is read of the file");
+        assert!(rules.starts_with(FENCE_MARKER) && rules.contains("cp '/etc/pg_hba.conf.regent-open' '/etc/pg_hba.conf'"));
+        assert_eq!(FENCE_MARKER.len(), 18, "so much is read of the file");
     }
 
     #[tokio::test]
-    async fn a_server_of_another_site_that_nothing_verifies_is_not_spoken_to() {
+    async fn unverified_server_of_another_site_is_not_contacted() {
         let (login, password) = ("postgres".to_owned(), Secret::new("x"));
-        let place = Place { host: "127.0.0.1".to_owned(), port: 1, login, password, is_site: true, closed_by_hand: false };
-        let refused = Server::new(&config(&[]), &place).look(Duration::from_secs(1)).await.expect_err("nobody was verified");
+        let endpoint =
+            SourceEndpoint { host: "127.0.0.1".to_owned(), port: 1, login, password, is_site: true, closed_by_hand: false };
+        let refused = Server::new(&config(&[]), &endpoint).look(Duration::from_secs(1)).await.expect_err("nobody was verified");
         assert_eq!(refused.fault, Fault::Refused, "{refused}");
     }
 
     #[test]
-    fn a_file_is_on_disk_whatever_its_name_is() {
+    fn sync_command_quotes_the_file_name() {
         let command = sync_command("/etc/it's/pg_hba.conf");
         assert_eq!(command, r"cat > /dev/null; sync '/etc/it'\''s/pg_hba.conf' '/etc/it'\''s' || sync");
     }

@@ -1,7 +1,7 @@
 //! The `initdb` options that users may pass. Regent manages the others, or they are set elsewhere.
 
-/// Options that describe the texts of the database. Each has a value, except [`CHECKSUMS`], which are always on.
-const GOOD: &[&str] = &[
+/// The locale, encoding and text search options. Each takes a value. [`CHECKSUMS`] take none, and are always on.
+const ALLOWED: &[&str] = &[
     "--locale",
     "--lc-collate",
     "--lc-ctype",
@@ -20,30 +20,28 @@ const GOOD: &[&str] = &[
 ];
 const CHECKSUMS: &[&str] = &["--data-checksums", "-k"];
 
-/// Arguments as a person writes them, sorted.
+/// A user's `initdb` arguments, split into accepted and refused ones.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct InitdbArgs {
-    /// For `initdb`, each option with its value in one word.
+    /// The accepted options, each joined with its value into one argument.
     pub good: Vec<String>,
-    /// Options that are not obeyed.
+    /// The names of the options that are not applied.
     pub refused: Vec<String>,
 }
 
-// === impl InitdbArgs ===
-
 impl InitdbArgs {
-    /// Reads words as a shell would; where a quote is not closed, as if there were none.
+    /// Splits `text` as a shell would. If a quote is unbalanced, all quotes are ignored.
     #[must_use]
     pub fn read(text: &str) -> Self {
-        let mut read = Self::default();
-        let plain = || text.replace(['"', '\''], "").split_ascii_whitespace().map(str::to_owned).collect();
-        let words: Vec<String> = shlex::split(text).unwrap_or_else(plain);
+        let mut args = Self::default();
+        let unquoted = || text.replace(['"', '\''], "").split_ascii_whitespace().map(str::to_owned).collect();
+        let words: Vec<String> = shlex::split(text).unwrap_or_else(unquoted);
         let mut words = words.iter().map(String::as_str).peekable();
         while let Some(word) = words.next() {
-            let short = !word.starts_with("--") && word.len() > 2 && word.is_char_boundary(2);
+            let is_short = !word.starts_with("--") && word.len() > 2 && word.is_char_boundary(2);
             let (name, mut value) = match word.split_once('=') {
                 Some((name, value)) if word.starts_with("--") => (name, Some(value)),
-                _ if short => (&word[..2], Some(&word[2..])),
+                _ if is_short => (&word[..2], Some(&word[2..])),
                 _ => (word, None),
             };
             if !CHECKSUMS.contains(&name) {
@@ -51,12 +49,12 @@ impl InitdbArgs {
             }
             match value {
                 _ if CHECKSUMS.contains(&name) => {}
-                Some(value) if GOOD.contains(&name) && name.starts_with("--") => read.good.push(format!("{name}={value}")),
-                Some(value) if GOOD.contains(&name) => read.good.push(format!("{name}{value}")),
-                _ => read.refused.push(name.to_owned()),
+                Some(value) if ALLOWED.contains(&name) && name.starts_with("--") => args.good.push(format!("{name}={value}")),
+                Some(value) if ALLOWED.contains(&name) => args.good.push(format!("{name}{value}")),
+                _ => args.refused.push(name.to_owned()),
             }
         }
-        read
+        args
     }
 }
 
@@ -65,15 +63,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn locale_and_encoding_are_the_users_and_the_rest_is_refused_by_name() {
-        let read = InitdbArgs::read("--locale='de_DE.UTF-8' --lc-messages C -E UTF8 -EUTF8 --data-checksums -k");
-        assert_eq!(read.good, ["--locale=de_DE.UTF-8", "--lc-messages=C", "-EUTF8", "-EUTF8"]);
-        assert_eq!(read.refused, Vec::<String>::new());
-        let read = InitdbArgs::read("--icu-rules='&V << w <<< W' --icu-locale=sv");
-        assert_eq!(read.good, ["--icu-rules=&V << w <<< W", "--icu-locale=sv"]);
+    fn only_locale_and_encoding_options_are_accepted() {
+        let args = InitdbArgs::read("--locale='de_DE.UTF-8' --lc-messages C -E UTF8 -EUTF8 --data-checksums -k");
+        assert_eq!(args.good, ["--locale=de_DE.UTF-8", "--lc-messages=C", "-EUTF8", "-EUTF8"]);
+        assert_eq!(args.refused, Vec::<String>::new());
+        let args = InitdbArgs::read("--icu-rules='&V << w <<< W' --icu-locale=sv");
+        assert_eq!(args.good, ["--icu-rules=&V << w <<< W", "--icu-locale=sv"]);
         assert_eq!(InitdbArgs::read("--locale='C").good, ["--locale=C"]);
-        let read = InitdbArgs::read("--auth-host=md5 -D /data --no-sync --wal-segsize 64 --locale=C -Upostgres");
-        assert_eq!(read.good, ["--locale=C"]);
-        assert_eq!(read.refused, ["--auth-host", "-D", "--no-sync", "--wal-segsize", "-U"]);
+        let args = InitdbArgs::read("--auth-host=md5 -D /data --no-sync --wal-segsize 64 --locale=C -Upostgres");
+        assert_eq!(args.good, ["--locale=C"]);
+        assert_eq!(args.refused, ["--auth-host", "-D", "--no-sync", "--wal-segsize", "-U"]);
     }
 }

@@ -1,9 +1,9 @@
 //! The replication slot that retains unarchived WAL on the primary and on every failover candidate.
 //!
 //! ```text
-//!   in the store up to here ──┐            ┌── written
-//!   recycled by the server    │ kept ······│
-//!                             └ the slot: moved on by the agent; dropped where all this would take too much disk space
+//!   archived up to here ──────┐            ┌── written
+//!   recycled by the server    │ retained ··│
+//!                             └ the slot: the agent advances it, and drops it if the retained WAL takes too much disk space
 //! ```
 
 use regent_core::Position;
@@ -12,43 +12,44 @@ use regent_core::position::Lsn;
 use super::Postgres;
 use super::session::{Call, literal};
 use crate::error::EngineError;
-use crate::log_retention::Stored;
+use crate::log_retention::ArchivedLog;
 
-/// Its name. A copy of the server has none.
+/// A clone does not inherit this slot.
 pub(super) const SLOT: &str = "regent_archive";
 
-/// A slot that the server has given up (`max_slot_wal_keep_size`) keeps nothing.
-const LOOK: &str = "SELECT slot.restart_lsn::text AS kept, (slot.slot_name IS NOT NULL)::text AS there, \
+/// A slot that the server has invalidated (`max_slot_wal_keep_size`) retains nothing.
+const SLOT_STATE: &str = "SELECT slot.restart_lsn::text AS kept, (slot.slot_name IS NOT NULL)::text AS there, \
      (slot.wal_status = 'lost')::text AS lost, (CASE WHEN pg_is_in_recovery() \
      THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) ELSE pg_current_wal_flush_lsn() END)::text AS written \
      FROM (SELECT) AS one LEFT JOIN pg_replication_slots AS slot ON slot.slot_name = 'regent_archive'";
 
 const DROP: &str = "SELECT pg_drop_replication_slot('regent_archive')";
 
-/// What is done about the slot.
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+enum SlotAction {
     Nothing,
-    Make,
-    Move(Lsn),
+    Create,
+    Advance(Lsn),
     Drop,
 }
 
-// === impl Postgres ===
-
 impl Postgres {
-    pub(super) async fn keep_log_now(&self, stored: Option<&Stored>, call: Call) -> Result<(), EngineError> {
-        // A connection of its own: the probe of the server's health must not wait behind this.
+    pub(super) async fn retain_wal(&self, archived: Option<&ArchivedLog>, call: Call) -> Result<(), EngineError> {
+        // A new connection, so that health probes do not wait for this.
         let mut session = self.status.target().connect(call).await?;
-        let row = session.row(LOOK).await?;
+        let row = session.row(SLOT_STATE).await?;
         let Some(written) = row.parse::<Lsn>("written") else { return Ok(()) };
         let slot = row.flag("there").then(|| row.parse::<Lsn>("kept").filter(|_| !row.flag("lost")));
-        match step(stored, written, slot) {
-            Step::Nothing => Ok(()),
-            Step::Make => session.run(&format!("SELECT pg_create_physical_replication_slot({}, true)", literal(SLOT))).await,
-            Step::Move(to) => session.run(&format!("SELECT pg_replication_slot_advance({}, '{to}')", literal(SLOT))).await,
-            Step::Drop => {
-                if stored.is_some() {
+        match next_action(archived, written, slot) {
+            SlotAction::Nothing => Ok(()),
+            SlotAction::Create => {
+                session.run(&format!("SELECT pg_create_physical_replication_slot({}, true)", literal(SLOT))).await
+            }
+            SlotAction::Advance(to) => {
+                session.run(&format!("SELECT pg_replication_slot_advance({}, '{to}')", literal(SLOT))).await
+            }
+            SlotAction::Drop => {
+                if archived.is_some() {
                     tracing::error!(%written, "releasing WAL that is not archived: it would fill the volume");
                 }
                 session.run(DROP).await
@@ -57,19 +58,19 @@ impl Postgres {
     }
 }
 
-/// `slot`: from where on it keeps the WAL, if there is one; nowhere, if that is lost.
-fn step(stored: Option<&Stored>, written: Lsn, slot: Option<Option<Lsn>>) -> Step {
-    let wanted = stored.and_then(|stored| match &stored.position {
-        Position::Postgres(position) => Some(position.lsn).filter(|lsn| stored.affords(written.0.saturating_sub(lsn.0))),
+/// `slot` is the slot's `restart_lsn`: `None` without a slot, and `Some(None)` if it is invalidated.
+fn next_action(archived: Option<&ArchivedLog>, written: Lsn, slot: Option<Option<Lsn>>) -> SlotAction {
+    let retain_from = archived.and_then(|archived| match &archived.position {
+        Position::Postgres(position) => Some(position.lsn).filter(|lsn| archived.can_retain(written.0.saturating_sub(lsn.0))),
         _ => None,
     });
-    match (wanted, slot) {
-        (None, None) => Step::Nothing,
-        (None, Some(_)) | (Some(_), Some(None)) => Step::Drop,
-        (Some(_), None) => Step::Make,
-        // A replica may not have come so far.
-        (Some(stored), Some(Some(kept))) if kept < stored.min(written) => Step::Move(stored.min(written)),
-        (Some(_), Some(Some(_))) => Step::Nothing,
+    match (retain_from, slot) {
+        (None, None) => SlotAction::Nothing,
+        (None, Some(_)) | (Some(_), Some(None)) => SlotAction::Drop,
+        (Some(_), None) => SlotAction::Create,
+        // A replica may not have reached the archived position.
+        (Some(archived), Some(Some(restart))) if restart < archived.min(written) => SlotAction::Advance(archived.min(written)),
+        (Some(_), Some(Some(_))) => SlotAction::Nothing,
     }
 }
 
@@ -82,19 +83,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slot_follows_the_store_until_the_rest_takes_too_much_room() {
-        let at = |lsn, room| Stored {
+    fn slot_follows_the_archive_until_the_backlog_is_too_large() {
+        let at = |lsn, free_space| ArchivedLog {
             position: Position::Postgres(WalPosition { timeline: 1, lsn: Lsn(lsn), ancestors: Vec::new() }),
             age: Duration::ZERO,
-            room: Some(room),
+            room: Some(free_space),
         };
-        let step = |stored: Option<Stored>, slot| step(stored.as_ref(), Lsn(1000), slot);
-        assert_eq!(step(Some(at(900, 500)), None), Step::Make);
-        assert_eq!(step(Some(at(900, 500)), Some(Some(Lsn(800)))), Step::Move(Lsn(900)));
-        assert_eq!(step(Some(at(1200, 500)), Some(Some(Lsn(800)))), Step::Move(Lsn(1000)), "a replica lags");
-        assert_eq!(step(Some(at(900, 500)), Some(Some(Lsn(900)))), Step::Nothing);
-        assert_eq!(step(Some(at(700, 500)), Some(Some(Lsn(700)))), Step::Drop, "300 of 800 are more than a third");
-        assert_eq!(step(Some(at(900, 500)), Some(None)), Step::Drop, "the next look makes it anew");
-        assert_eq!((step(None, Some(Some(Lsn(1)))), step(None, None)), (Step::Drop, Step::Nothing));
+        let action = |archived: Option<ArchivedLog>, slot| next_action(archived.as_ref(), Lsn(1000), slot);
+        assert_eq!(action(Some(at(900, 500)), None), SlotAction::Create);
+        assert_eq!(action(Some(at(900, 500)), Some(Some(Lsn(800)))), SlotAction::Advance(Lsn(900)));
+        assert_eq!(action(Some(at(1200, 500)), Some(Some(Lsn(800)))), SlotAction::Advance(Lsn(1000)), "a replica lags");
+        assert_eq!(action(Some(at(900, 500)), Some(Some(Lsn(900)))), SlotAction::Nothing);
+        assert_eq!(action(Some(at(700, 500)), Some(Some(Lsn(700)))), SlotAction::Drop, "300 of 800 are more than a third");
+        assert_eq!(action(Some(at(900, 500)), Some(None)), SlotAction::Drop, "the next look makes it anew");
+        assert_eq!((action(None, Some(Some(Lsn(1)))), action(None, None)), (SlotAction::Drop, SlotAction::Nothing));
     }
 }

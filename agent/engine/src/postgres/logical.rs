@@ -2,121 +2,124 @@
 //! stages are those of [`regent_core::logical`].
 //!
 //! ```text
-//!   there, in each database    a publication of the user's tables, two slots, a table of numbered marks
-//!   here, in each database     its definitions by pg_dump, triggers that refuse clients' writes, a subscription
-//!   here, once                 the role regent_move_in, whose comment is the note; a password file, which each start removes
+//!   source, per database    a publication of the user's tables, two slots, a table of numbered marker rows
+//!   local, per database     the schema from pg_dump, triggers that reject client writes, a subscription
+//!   local, once             the role regent_move_in, whose comment is the migration state; a password file, removed at each start
 //! ```
 
 pub(super) mod accounts;
+mod blockers;
 mod cleanup;
 mod compare;
 mod copy;
+mod cutover;
 mod definitions;
 mod examine;
+mod fence;
 mod follow;
 mod guard;
-mod judge;
-mod note;
-mod shut;
+mod object_checks;
 mod slots;
+mod state;
 mod subscription;
-mod take_over;
-mod traits;
 
 use std::path::Path;
 use std::time::Duration;
 
-pub use compare::Compared;
+pub use compare::CompareProgress;
 pub use examine::Survey;
 use regent_core::MemberId;
 
-use super::session::{Call, Lease, Row, TOOL_OPTIONS, Target};
+use super::session::{Call, Row, SessionGuard, TOOL_OPTIONS, Target};
 use super::{settings, tls};
 use crate::config::Config;
 use crate::error::EngineError;
-use crate::external::Place;
+use crate::external::SourceEndpoint;
 
-/// The old server's password, in the data directory.
+/// Holds the source's password, in the data directory.
 pub(super) const PASS_FILE: &str = "regent_move_in.pgpass";
-/// Where the old server is asked about all its databases: this one is never closed.
-const CONTROL: &str = "template1";
-/// Where the note is read and written.
-const HOME: &str = "postgres";
-/// Questions and small orders.
-const SHORT: Duration = Duration::from_secs(30);
-/// Longest dump of definitions, wait for the transactions that run there, or reading of its log.
-const LONG: Duration = Duration::from_secs(600);
-/// Between two looks at something that sends no event.
-const LOOK: Duration = Duration::from_millis(5);
+/// The source database for server-wide queries. It is never fenced.
+const CONTROL_DB: &str = "template1";
+/// The local database in which the migration state is read and written.
+const DEFAULT_DB: &str = "postgres";
+/// For queries and quick commands.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
+/// For dumping a schema, waiting for the source's running transactions, or decoding its WAL.
+const LONG_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The old server and the member's own, while that is the primary. Every call may be repeated.
-pub struct Logical {
+/// A logical migration from the source into the local server, while that is the primary. Every call is idempotent.
+pub struct LogicalMigration {
     config: Config,
-    place: Place,
-    /// Of schemas, publications and subscriptions; slots begin with it. What another cluster has left is not this one's.
+    endpoint: SourceEndpoint,
+    /// The name of the migration's schemas, publications and subscriptions, and the prefix of its slots. It is unique per cluster.
     name: String,
-    there: Target,
-    here: Target,
+    source: Target,
+    local: Target,
 }
 
-// === impl Logical ===
-
-impl Logical {
-    pub(super) fn new(config: &Config, own: &Target, place: &Place, cluster_id: &str) -> Self {
+impl LogicalMigration {
+    pub(super) fn new(config: &Config, admin: &Target, endpoint: &SourceEndpoint, cluster_id: &str) -> Self {
         let id: String = cluster_id.chars().filter(char::is_ascii_hexdigit).take(8).collect();
-        let there = Target::to_member(config, Some(MemberId::OUTSIDE), &place.host, place.port);
-        // PostgreSQL 13 does not know it; these sessions are never idle for long.
-        let there = there.for_user(&place.login, &place.password).without("idle_session_timeout");
-        // No trigger fires, ours or people's.
-        let here = own.clone().with("session_replication_role", "replica").with("synchronous_commit", "on");
+        let source = Target::to_member(config, Some(MemberId::SOURCE), &endpoint.host, endpoint.port);
+        // PostgreSQL 13 lacks this parameter, and these sessions are never idle for long.
+        let source = source.for_user(&endpoint.login, &endpoint.password).without("idle_session_timeout");
+        // Disables triggers, both Regent's and the user's.
+        let local = admin.clone().with("session_replication_role", "replica").with("synchronous_commit", "on");
         Self {
             config: config.clone(),
-            place: place.clone(),
-            name: format!("{}_{}", note::ROLE, id.to_lowercase()),
-            there: there.with("synchronous_commit", "local").with("row_security", "off").with("client_min_messages", "error"),
-            here: here.with("client_min_messages", "error"),
+            endpoint: endpoint.clone(),
+            name: format!("{}_{}", state::ROLE, id.to_lowercase()),
+            source: source.with("synchronous_commit", "local").with("row_security", "off").with("client_min_messages", "error"),
+            local: local.with("client_min_messages", "error"),
         }
     }
 
-    fn there(&self, database: &str) -> Target {
-        self.there.clone().in_database(database)
+    fn source(&self, database: &str) -> Target {
+        self.source.clone().in_database(database)
     }
 
-    fn here(&self, database: &str) -> Target {
-        self.here.clone().in_database(database)
+    fn local(&self, database: &str) -> Target {
+        self.local.clone().in_database(database)
     }
 
-    /// For libpq, which finds the data directory at `data`. A row that a policy hides is an error, and no row less.
-    fn conninfo(&self, database: &str, data: &Path, options: &str) -> String {
-        let value = |text: &str| format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"));
+    /// A libpq connection string to the source. `data_dir` locates its files. A row security policy causes an error, not missing
+    /// rows.
+    fn conninfo(&self, database: &str, data_dir: &Path, options: &str) -> String {
+        let quote = |text: &str| format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"));
 
         format!(
             "host={} port={} user={} dbname={} passfile={} {} gssencmode=disable connect_timeout=5 keepalives_idle=5 \
              keepalives_interval=2 keepalives_count=5 \
              options={}",
-            value(&self.place.host),
-            self.place.port,
-            value(&self.place.login),
-            value(database),
-            value(&data.join(PASS_FILE).display().to_string()),
-            tls::words(&self.config, 0, Some(MemberId::OUTSIDE), &crate::replication_tls::anchors_path(data, MemberId::OUTSIDE)),
-            value(&format!("{options}{TOOL_OPTIONS} -c row_security=off")),
+            quote(&self.endpoint.host),
+            self.endpoint.port,
+            quote(&self.endpoint.login),
+            quote(database),
+            quote(&data_dir.join(PASS_FILE).display().to_string()),
+            tls::conninfo_options(
+                &self.config,
+                0,
+                Some(MemberId::SOURCE),
+                &crate::replication_tls::anchors_path(data_dir, MemberId::SOURCE)
+            ),
+            quote(&format!("{options}{TOOL_OPTIONS} -c row_security=off")),
         )
     }
 }
 
-/// One statement or batch, in a session of its own.
-async fn once(target: Target, call: Call, sql: &str) -> Result<Vec<Row>, EngineError> {
+/// Runs one statement or batch in a new session.
+async fn query_once(target: Target, call: Call, sql: &str) -> Result<Vec<Row>, EngineError> {
     target.connect(call).await?.rows(sql).await
 }
 
 /// The column `name` of all rows.
-async fn names(session: &mut Lease<'_>, sql: &str) -> Result<Vec<String>, EngineError> {
+async fn names(session: &mut SessionGuard<'_>, sql: &str) -> Result<Vec<String>, EngineError> {
     Ok(session.rows(sql).await?.iter().map(|row| row.text("name").to_owned()).collect())
 }
 
-/// For statements that take as long as the data are large, or as somebody's transaction lasts.
-fn patient(target: Target, limit: Duration) -> Target {
-    let limit = limit.as_millis().to_string();
-    target.with("statement_timeout", &limit).with("lock_timeout", &limit)
+/// For statements whose duration depends on the data size or on other transactions.
+fn with_timeout(target: Target, timeout: Duration) -> Target {
+    let timeout = timeout.as_millis().to_string();
+    target.with("statement_timeout", &timeout).with("lock_timeout", &timeout)
 }

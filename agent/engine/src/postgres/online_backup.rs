@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use regent_core::position::{Lsn, WalPosition};
 
-use super::session::{Call, Lease, despite_replay};
+use super::session::{Call, SessionGuard, retry_on_conflict};
 use super::{Postgres, wal};
 use crate::error::{EngineError, Fault};
 
-const DOING: &str = "back up the running server";
-const SHORT: Duration = Duration::from_secs(60);
-const CHECKPOINT: Duration = Duration::from_secs(3600);
+const ACTION: &str = "back up the running server";
+const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 const CREATE_SLOT: &str = "SELECT pg_create_physical_replication_slot('regent_backup', true, true)";
 const FROM_SLOT: &str = "FROM pg_replication_slots WHERE slot_name = 'regent_backup'";
@@ -27,7 +27,7 @@ const START: &str = "SELECT pg_backup_start('regent', true) AS start, bytes_per_
 /// A backup in progress. Dropping it aborts the backup.
 pub struct OnlineBackup<'a> {
     server: &'a Postgres,
-    session: Lease<'a>,
+    session: SessionGuard<'a>,
     /// Recovery of the backup starts here.
     pub start: Lsn,
     /// Bytes of a WAL segment.
@@ -41,8 +41,8 @@ pub struct OnlineBackup<'a> {
 impl<'a> OnlineBackup<'a> {
     /// Starts a backup with an immediate checkpoint.
     pub async fn start(server: &'a Postgres) -> Result<Self, EngineError> {
-        let call = Call::new(DOING, CHECKPOINT);
-        despite_replay(|| Self::try_start(server, call)).await.map_err(|error| match error.sqlstate() {
+        let call = Call::new(ACTION, CHECKPOINT_TIMEOUT);
+        retry_on_conflict(|| Self::try_start(server, call)).await.map_err(|error| match error.sqlstate() {
             Some("42710") => call.error(Fault::Refused, "another backup runs on this member: wait for its end"),
             Some("42883") => call.error(Fault::Refused, "streaming needs PostgreSQL 15 or newer: set `backup.method: copy`"),
             _ => error,
@@ -50,10 +50,10 @@ impl<'a> OnlineBackup<'a> {
     }
 
     async fn try_start(server: &'a Postgres, call: Call) -> Result<Self, EngineError> {
-        let mut session = server.control.target().connect(Call::new(DOING, SHORT)).await?;
+        let mut session = server.control.target().connect(Call::new(ACTION, SHORT_TIMEOUT)).await?;
         session.run(NO_TIMEOUTS).await?;
         session.run(CREATE_SLOT).await?;
-        session.go_on(call);
+        session.set_call(call);
         let row = session.row(START).await?;
         let (start, segment_size) = row.parse("start").zip(row.parse("bytes_per_wal_segment")).ok_or_else(no_lsn)?;
         let checksummed_pages = row.parse("blocks_per_segment").filter(|_| row.flag("has_checksums"));
@@ -67,7 +67,7 @@ impl<'a> OnlineBackup<'a> {
 
     /// Lets the server recycle the WAL before `lsn`. Fails if the backup's session has ended.
     pub async fn release(&mut self, lsn: Lsn) -> Result<(), EngineError> {
-        self.session.go_on(Call::new(DOING, SHORT));
+        self.session.set_call(Call::new(ACTION, SHORT_TIMEOUT));
         // A recovery conflict cancels the statement, and every error drops a temporary slot.
         let sql = format!(
             "{CREATE_SLOT} WHERE NOT EXISTS (SELECT {FROM_SLOT}); \
@@ -78,15 +78,15 @@ impl<'a> OnlineBackup<'a> {
 
     /// Ends backup mode, and returns the end of the backup and its `backup_label`. Fails if the server was promoted meanwhile.
     pub async fn stop(&mut self) -> Result<(WalPosition, String), EngineError> {
-        self.session.go_on(Call::new(DOING, SHORT));
+        self.session.set_call(Call::new(ACTION, SHORT_TIMEOUT));
         let row = self.session.row("SELECT lsn, labelfile FROM pg_backup_stop(false)").await?;
         let end = self.position(Some(row.parse("lsn").ok_or_else(no_lsn)?)).await?;
         Ok((end, row.text("labelfile").to_owned()))
     }
 
     async fn position(&self, stop: Option<Lsn>) -> Result<WalPosition, EngineError> {
-        let call = Call::new(DOING, SHORT);
-        despite_replay(|| async {
+        let call = Call::new(ACTION, SHORT_TIMEOUT);
+        retry_on_conflict(|| async {
             let mut session = self.server.control.lock(call).await?;
             let progress = wal::progress(&mut session).await?;
             match stop {
@@ -103,5 +103,5 @@ impl<'a> OnlineBackup<'a> {
 }
 
 fn no_lsn() -> EngineError {
-    EngineError::new(DOING, Fault::Server, "the server reported no WAL position")
+    EngineError::new(ACTION, Fault::Server, "the server reported no WAL position")
 }

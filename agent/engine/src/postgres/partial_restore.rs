@@ -14,60 +14,60 @@ use std::time::Duration;
 use async_trait::async_trait;
 use script::{Load, Plan, Source};
 
-use super::as_owner::{LOADER, drop_roles};
-use super::session::{Call, Lease, Target, ToolLogin, identifier, literal};
+use super::as_owner::{LOADER_PREFIX, drop_roles};
+use super::session::{Call, SessionGuard, Target, ToolLogin, identifier, literal};
 use super::{Postgres, compare};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::partial_restore::{Destination, Part, PartialRestore, Report, STAGING, Script, missing, taken};
+use crate::partial_restore::{Destination, Part, PartialRestore, Report, STAGING, Script, already_exists, not_found};
 use crate::traits::*;
 use crate::types::SyncRule;
 
-const DOING: &str = "restore";
+const ACTION: &str = "restore";
 /// For work that reads or writes the whole part.
-const LONG: Duration = Duration::from_secs(7 * 24 * 3600);
-const SHORT: Duration = Duration::from_secs(600);
+const LONG_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[async_trait]
 impl PartialRestore for Postgres {
     async fn check_free(&self, part: &Part, into: &str) -> Result<(), EngineError> {
-        let databases = self.ask_in("postgres", "SELECT datname AS name FROM pg_database").await?;
+        let databases = self.names_in("postgres", "SELECT datname AS name FROM pg_database").await?;
         let Some(table) = &part.table else {
             return if databases.iter().any(|name| name == into) {
-                Err(taken(DOING, &format!("a database {into}")))
+                Err(already_exists(ACTION, &format!("a database {into}")))
             } else {
                 Ok(())
             };
         };
         if !databases.contains(&part.database) {
-            let why = format!("there is no database {} here: restore the whole database with --only {0}", part.database);
-            return Err(EngineError::new(DOING, Fault::Refused, why));
+            let reason = format!("there is no database {} here: restore the whole database with --only {0}", part.database);
+            return Err(EngineError::new(ACTION, Fault::Refused, reason));
         }
-        let found = format!("SELECT WHERE to_regclass({}) IS NOT NULL", literal(&qualified(into, table)));
-        if self.ask_in(&part.database, &found).await?.is_empty() {
+        let exists = format!("SELECT WHERE to_regclass({}) IS NOT NULL", literal(&qualified(into, table)));
+        if self.names_in(&part.database, &exists).await?.is_empty() {
             Ok(())
         } else {
-            Err(taken(DOING, &format!("a table {into}.{table}")))
+            Err(already_exists(ACTION, &format!("a table {into}.{table}")))
         }
     }
 
     async fn find(&self, part: &Part) -> Result<u64, EngineError> {
-        self.promote(&SyncRule::none(), SHORT).await?;
+        self.promote(&SyncRule::none(), SHORT_TIMEOUT).await?;
         let databases =
-            self.ask_in("postgres", "SELECT datname AS name FROM pg_database WHERE datconnlimit <> -2 ORDER BY 1").await?;
+            self.names_in("postgres", "SELECT datname AS name FROM pg_database WHERE datconnlimit <> -2 ORDER BY 1").await?;
         if !databases.contains(&part.database) {
-            return Err(missing(DOING, &Part { table: None, schema: String::new(), ..part.clone() }, &databases));
+            return Err(not_found(ACTION, &Part { table: None, schema: String::new(), ..part.clone() }, &databases));
         }
         // A database is often closed to connections just before it is dropped.
-        self.ask_in("postgres", &format!("ALTER DATABASE {} ALLOW_CONNECTIONS true", identifier(&part.database))).await?;
-        // They were not committed at the recovery target, and hold their locks.
+        self.names_in("postgres", &format!("ALTER DATABASE {} ALLOW_CONNECTIONS true", identifier(&part.database))).await?;
+        // Prepared transactions were not committed at the recovery target, and hold their locks.
         let prepared = "SELECT gid AS name FROM pg_prepared_xacts WHERE database = current_database()";
-        for id in self.ask_in(&part.database, prepared).await? {
-            self.ask_in(&part.database, &format!("ROLLBACK PREPARED {}", literal(&id))).await?;
+        for id in self.names_in(&part.database, prepared).await? {
+            self.names_in(&part.database, &format!("ROLLBACK PREPARED {}", literal(&id))).await?;
         }
         // The primary may lack these roles, and the copy must not inherit their privileges.
-        self.drop_task_roles(&format!("^(regent_check|{LOADER}[0-9a-f]{{8}})$")).await;
+        self.drop_task_roles(&format!("^(regent_check|{LOADER_PREFIX}[0-9a-f]{{8}})$")).await;
         let size = match &part.table {
             None => "SELECT pg_database_size(current_database()) AS name".to_owned(),
             Some(table) => {
@@ -75,14 +75,14 @@ impl PartialRestore for Postgres {
                     "SELECT relname AS name FROM pg_class WHERE relnamespace = to_regnamespace({}) AND relkind IN ('r', 'p') ORDER BY 1",
                     literal(&identifier(&part.schema))
                 );
-                let tables = self.ask_in(&part.database, &tables).await?;
+                let tables = self.names_in(&part.database, &tables).await?;
                 if !tables.contains(table) {
-                    return Err(missing(DOING, part, &tables));
+                    return Err(not_found(ACTION, part, &tables));
                 }
-                format!("SELECT sum(pg_total_relation_size(name)) AS name FROM ({}) t", table::family(&part.schema, table))
+                format!("SELECT sum(pg_total_relation_size(name)) AS name FROM ({}) t", table::hierarchy_sql(&part.schema, table))
             }
         };
-        Ok(self.ask_in(&part.database, &size).await?.concat().parse().unwrap_or(0))
+        Ok(self.names_in(&part.database, &size).await?.concat().parse().unwrap_or(0))
     }
 
     async fn restore(
@@ -99,9 +99,9 @@ impl PartialRestore for Postgres {
             None => database::plan(self, live.as_ref(), &part.database, into).await?,
         };
         if let Some(live) = &live {
-            self.fit_tablespaces(live, &mut plan).await?;
+            self.adapt_tablespaces(live, &mut plan).await?;
         }
-        let target = self.quietly_in(&plan.database);
+        let target = self.admin_in(&plan.database);
         let mut source = Source::connect(host, &self.config, &target).await?;
         match (to, &live) {
             (Destination::File(mut script), _) => plan.write(&mut source, &mut script).await?,
@@ -123,14 +123,14 @@ impl PartialRestore for Postgres {
 
     async fn clean_up(&self, primary: &Config) -> Result<(), EngineError> {
         let live = Self::new(primary.clone())?;
-        let dropped = live.ask_in("postgres", &format!("DROP DATABASE IF EXISTS {STAGING} WITH (FORCE)")).await;
-        live.drop_task_roles(&format!("^{LOADER}[0-9a-f]{{8}}$")).await;
+        let dropped = live.names_in("postgres", &format!("DROP DATABASE IF EXISTS {STAGING} WITH (FORCE)")).await;
+        live.drop_task_roles(&format!("^{LOADER_PREFIX}[0-9a-f]{{8}}$")).await;
         dropped.map(drop)
     }
 }
 
 /// The agent's login for a client program.
-pub(crate) fn way(config: &Config, name: &str, database: &str) -> ToolLogin {
+pub(crate) fn tool_login(config: &Config, name: &str, database: &str) -> ToolLogin {
     let target = Target::new("127.0.0.1", config.port, "regent", &config.admin_password);
     target.in_database(database).for_tool(config.run_dir.join(name), "")
 }
@@ -140,20 +140,20 @@ fn qualified(schema: &str, name: &str) -> String {
 }
 
 /// The column `name` of each row.
-async fn names(session: &mut Lease<'_>, sql: &str) -> Result<Vec<String>, EngineError> {
+async fn names(session: &mut SessionGuard<'_>, sql: &str) -> Result<Vec<String>, EngineError> {
     Ok(session.rows(sql).await?.iter().map(|row| row.text("name").to_owned()).collect())
 }
 
 /// Refuses if the primary lacks one of `roles`.
 async fn check_roles(live: Option<&Postgres>, mut roles: Vec<String>) -> Result<(), EngineError> {
     let Some(live) = live else { return Ok(()) };
-    let known = live.ask_in("postgres", "SELECT rolname AS name FROM pg_roles").await?;
-    roles.retain(|role| !known.contains(role));
+    let existing = live.names_in("postgres", "SELECT rolname AS name FROM pg_roles").await?;
+    roles.retain(|role| !existing.contains(role));
     if roles.is_empty() {
         return Ok(());
     }
     Err(EngineError::new(
-        DOING,
+        ACTION,
         Fault::Refused,
         format!("the cluster lacks these owners and grantees: {}; create them first", roles.join(", ")),
     ))
@@ -161,30 +161,30 @@ async fn check_roles(live: Option<&Postgres>, mut roles: Vec<String>) -> Result<
 
 impl Postgres {
     /// Sessions in which no event trigger of the user's fires.
-    fn quietly_in(&self, database: &str) -> Target {
-        let target = compare::exact(self.control.target().clone()).in_database(database);
+    fn admin_in(&self, database: &str) -> Target {
+        let target = compare::exact_output(self.control.target().clone()).in_database(database);
         target.with("statement_timeout", "0").with("lock_timeout", "30s").with("session_replication_role", "replica")
     }
 
-    async fn ask_in(&self, database: &str, sql: &str) -> Result<Vec<String>, EngineError> {
-        names(&mut self.quietly_in(database).connect(Call::new(DOING, SHORT)).await?, sql).await
+    async fn names_in(&self, database: &str, sql: &str) -> Result<Vec<String>, EngineError> {
+        names(&mut self.admin_in(database).connect(Call::new(ACTION, SHORT_TIMEOUT)).await?, sql).await
     }
 
-    /// A user's function can keep its role from being dropped. That must not stop the restores of others.
+    /// Only logs a failure: a user's function can keep its role from being dropped, and that must not block other restores.
     pub(super) async fn drop_task_roles(&self, pattern: &str) {
-        if let Err(error) = drop_roles(&self.quietly_in("postgres"), Call::new(DOING, SHORT), pattern).await {
+        if let Err(error) = drop_roles(&self.admin_in("postgres"), Call::new(ACTION, SHORT_TIMEOUT), pattern).await {
             tracing::warn!(%error, "Cannot drop a temporary role");
         }
     }
 
-    async fn fit_tablespaces(&self, live: &Self, plan: &mut Plan) -> Result<(), EngineError> {
-        let all = "SELECT spcname AS name FROM pg_tablespace";
-        let known = live.ask_in("postgres", all).await?;
-        for gone in self.ask_in(&plan.database, all).await?.iter().filter(|name| !known.contains(name)) {
+    async fn adapt_tablespaces(&self, live: &Self, plan: &mut Plan) -> Result<(), EngineError> {
+        let sql = "SELECT spcname AS name FROM pg_tablespace";
+        let existing = live.names_in("postgres", sql).await?;
+        for absent in self.names_in(&plan.database, sql).await?.iter().filter(|name| !existing.contains(name)) {
             plan.options.push("--no-tablespaces".to_owned());
             plan.report
                 .left_out
-                .push(format!("tablespace {gone}: the cluster lacks it, so the copy lies in the default tablespace"));
+                .push(format!("tablespace {absent}: the cluster lacks it, so the copy lies in the default tablespace"));
         }
         Ok(())
     }

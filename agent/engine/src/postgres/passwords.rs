@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::renew::MEMBERS;
-use super::session::{Call, Lease, Target, identifier, literal};
+use super::password_recovery::MEMBER_ROLES;
+use super::session::{Call, SessionGuard, Target, identifier, literal};
 use super::{Postgres, check_account, settings};
 use crate::config::{Secret, replication_account};
 use crate::error::{EngineError, Fault};
@@ -15,12 +15,12 @@ use crate::passwords::{self, Passwords};
 #[async_trait]
 impl Passwords for Postgres {
     fn own(&self) -> [&Secret; 2] {
-        passwords::own(&self.config)
+        passwords::current(&self.config)
     }
 
     async fn change(&self, to: [&str; 2], deadline: Duration) -> Result<(), EngineError> {
         let mut session = self.control.lock(Call::new("change the passwords", deadline)).await?;
-        let members = session.rows(MEMBERS).await?;
+        let members = session.rows(MEMBER_ROLES).await?;
         let alter = |role: &str, password: &str| format!("ALTER ROLE {} PASSWORD {};", identifier(role), literal(password));
         // One batch is one transaction.
         let sql: String = members.iter().map(|row| alter(row.text("name"), to[1])).collect();
@@ -39,16 +39,16 @@ impl Passwords for Postgres {
 
 impl Postgres {
     /// The receiver reads this file whenever it connects.
-    pub(super) async fn write_pass_file(&self, session: &mut Lease<'_>) -> Result<(), EngineError> {
+    pub(super) async fn write_pass_file(&self, session: &mut SessionGuard<'_>) -> Result<(), EngineError> {
         let password = &self.config.replication_password;
-        if password.is_given() {
+        if password.is_on_receiver() {
             return Ok(());
         }
         let line = settings::pass_line(&replication_account(self.config.member), password);
         let (line, file) = (literal(line.trim_end()), literal(&settings::pass_file(&self.config).display().to_string()));
-        // Signs that no password has, so that every other one is written as it is.
+        // The delimiter and quote are characters that no password has, so the line is written verbatim.
         session.run(&format!(r"COPY (SELECT {line}) TO {file} WITH (FORMAT csv, DELIMITER E'\x01', QUOTE E'\x02')")).await?;
-        password.give();
+        password.mark_on_receiver();
         Ok(())
     }
 }

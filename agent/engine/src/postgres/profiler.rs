@@ -54,7 +54,7 @@ impl Profiler for PostgresProfiler {
             "SELECT * FROM ({COUNTERS}) counters LEFT JOIN (SELECT {SESSION} FROM pg_stat_activity \
              WHERE state = 'active' AND {IS_CLIENT}) sessions ON true ORDER BY elapsed_ms::bigint DESC LIMIT {SESSIONS_MAX}"
         );
-        let rows = connection.often(&sql).await?;
+        let rows = connection.rows_prepared(&sql).await?;
         let counter = |name: &str| rows.first().and_then(|row| row.parse(name)).unwrap_or(0);
         let sessions = rows.iter().filter_map(session).collect();
         Ok(Sample { sessions, operations: counter("operations"), rollbacks: counter("rollbacks") })

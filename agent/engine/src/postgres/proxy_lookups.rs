@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use regent_proxyapi::{Method, UserVariables, Verifier};
 
 use super::Postgres;
-use super::session::{Call, despite_replay, literal};
+use super::session::{Call, literal, retry_on_conflict};
 use crate::EngineError;
 use crate::traits::ProxyLookups;
 
@@ -15,7 +15,7 @@ impl ProxyLookups for Postgres {
     async fn verifiers(&self, user: &str, _method: Method, deadline: Duration) -> Result<Vec<Verifier>, EngineError> {
         let call = Call::new("look up an account", deadline);
         let sql = &format!("SELECT rolpassword FROM pg_authid WHERE rolcanlogin AND rolname = {}", literal(user));
-        let rows = despite_replay(|| async move { self.lookups.lock(call).await?.rows(sql).await }).await?;
+        let rows = retry_on_conflict(|| async move { self.lookups.lock(call).await?.rows(sql).await }).await?;
         Ok(rows.iter().filter_map(|row| Verifier::parse(row.text("rolpassword"))).collect())
     }
 

@@ -1,8 +1,8 @@
 //! Starts and stops streaming replication.
 //!
-//! `primary_conninfo` stands in a file of its own ([`settings`]), which is rewritten and loaded. The startup process alone
-//! starts receivers, with the connection string that it last read; so "no receiver to be seen" proves nothing until it is
-//! known to have read the new one:
+//! `primary_conninfo` has its own file ([`settings`]), which is rewritten and reloaded. Only the startup process starts
+//! receivers, with the connection string that it last read. So the absence of a receiver proves nothing until that process has
+//! read the new one:
 //!
 //! ```text
 //!   file, reload ─► barrier: the postmaster has passed the signal on ─► pause replay ─► "paused": the startup
@@ -12,87 +12,88 @@
 use std::time::Duration;
 
 use regent_core::{MemberId, Position};
-use regent_supervisor::protocol::{Ask, Done};
+use regent_supervisor::protocol::{Rpc, RpcReply};
 use tokio::time::Instant;
 
 use super::copy_slot::drop_slots;
-use super::session::{Call, Lease, literal};
+use super::session::{Call, SessionGuard, literal};
 use super::wal::{self, Progress};
 use super::{Postgres, reload, settings, sync_rule, tls};
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::types::{Held, SyncRule, Upstream};
+use crate::types::{FrozenState, SyncRule, Upstream};
 
-/// Between two looks at the receiver.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Between two requests to mend the WAL.
-const MEND_AGAIN: Duration = Duration::from_millis(5);
+const REPAIR_RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// Clients may keep the replay from going on for so long: at a freeze, for which a failover waits, and at an order to follow.
-const HOLD_UP: Duration = Duration::from_millis(50);
-const HOLD_UP_FOLLOWER: Duration = Duration::from_secs(1);
+/// How long client queries may block WAL replay during `freeze`, for which a failover waits, and during `follow`.
+const FREEZE_GRACE: Duration = Duration::from_millis(50);
+const FOLLOW_GRACE: Duration = Duration::from_secs(1);
 
-/// What `freeze` keeps back of its deadline when it first has to reach a position.
-const REST: Duration = Duration::from_millis(500);
+/// The part of its deadline that `freeze` reserves when it must first reach a position.
+const FREEZE_RESERVE: Duration = Duration::from_millis(500);
 
-/// A promotion waits for whoever copies people's slots, and that one for an answer of the primary: for seconds, where that one's machine is gone.
+/// A promotion waits for the slot sync worker, which waits for the primary. That takes seconds if the primary's machine is gone.
 pub(super) const END_SLOT_SYNC: &str =
     "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'slotsync worker'";
 
 /// Appended to the name of a member that must not acknowledge.
 pub(super) const ASYNC_SUFFIX: &str = "_async";
 
-// === impl Postgres ===
-
 impl Postgres {
-    pub(super) async fn freeze_now(&self, host: &dyn Host, reach: Option<&Position>, call: Call) -> Result<Held, EngineError> {
+    pub(super) async fn freeze_now(
+        &self,
+        host: &dyn Host,
+        target: Option<&Position>,
+        call: Call,
+    ) -> Result<FrozenState, EngineError> {
         let mut session = self.control.lock(call).await?;
         let progress = wal::progress(&mut session).await?;
         if !progress.in_recovery {
             return Err(call.error(Fault::Refused, "the server is a primary: stop it first"));
         }
-        if let Some(Position::Postgres(reach)) = reach {
-            wait_to_reach(&mut session, reach).await?;
+        if let Some(Position::Postgres(target)) = target {
+            wait_to_reach(&mut session, target).await?;
         }
-        // Always: an order that was given up may be at work on the file still.
+        // Unconditionally, because an abandoned command may still be writing the file.
         self.write_upstream(&mut session, &[]).await?;
-        // Also when it is empty already: an earlier call may have been interrupted before the receiver was gone.
-        let mut progress = self.come_to_rest(&mut session).await?;
+        // Even if the file was already empty: an earlier call may have been interrupted before the receiver exited.
+        let mut progress = self.quiesce(&mut session).await?;
         if progress.is_torn_between_segments() {
-            mend(host, &call).await?;
-            // A record that lacks nothing but zeros is whole now.
-            progress = self.come_to_rest(&mut session).await?;
+            repair_wal(host, &call).await?;
+            // A record that lacked only zero bytes is now complete.
+            progress = self.quiesce(&mut session).await?;
         }
-        let (position, hidden) = wal::held_and_hidden(&mut session, &progress).await?;
-        if hidden {
-            mend(host, &call).await?;
+        let (position, is_shadowed) = wal::locate_replayed(&mut session, &progress).await?;
+        if is_shadowed {
+            repair_wal(host, &call).await?;
         }
-        self.memory().remember(&position);
+        self.state().cache_timeline(&position);
         tracing::info!(%position, "frozen: nothing more is received");
-        Ok(Held { position: Position::Postgres(position), origin: String::new(), unfit: None })
+        Ok(FrozenState { position: Position::Postgres(position), origin: String::new(), unfit: None })
     }
 
-    /// Of a server that was told to receive from nobody: until it does not, and has replayed all that it holds.
-    async fn come_to_rest(&self, session: &mut Lease<'_>) -> Result<Progress, EngineError> {
-        self.reread(session, HOLD_UP).await?;
+    /// After the upstream was cleared: waits until the receiver has exited and all local WAL is replayed.
+    async fn quiesce(&self, session: &mut SessionGuard<'_>) -> Result<Progress, EngineError> {
+        self.reload_conninfo(session, FREEZE_GRACE).await?;
         session.run(END_SLOT_SYNC).await?;
-        // "Exhausted" and not only "replayed all": a receiver that was ordered but is not there yet is called off before that.
-        let what = ("the receiver to end and all local WAL to be replayed", HOLD_UP);
-        wait_for(session, what, |progress| !progress.receiver_exists && progress.conninfo.is_empty() && progress.exhausted).await
+        // `exhausted` is stronger than `all_replayed`: by then a receiver that was requested but has not started is cancelled.
+        let wait = ("the receiver to end and all local WAL to be replayed", FREEZE_GRACE);
+        wait_for(session, wait, |progress| !progress.receiver_exists && progress.conninfo.is_empty() && progress.exhausted).await
     }
 
     pub(super) async fn follow_now(&self, upstream: &Upstream, call: Call) -> Result<(), EngineError> {
         let mut session = self.control.lock(call).await?;
-        let now = wal::progress(&mut session).await?;
-        if !now.in_recovery {
+        let progress = wal::progress(&mut session).await?;
+        if !progress.in_recovery {
             return Err(call.error(Fault::Refused, "the server is a primary: stop it first"));
         }
-        self.note_major(&mut session);
-        self.memory().upstream = Some((upstream.host.clone(), upstream.port));
-        self.config.wire.follows(upstream.member);
-        self.compare(&mut session, upstream).await?;
+        self.detect_major(&mut session);
+        self.state().upstream = Some((upstream.host.clone(), upstream.port));
+        self.config.wire.set_source(upstream.member);
+        self.check_history(&mut session, upstream).await?;
         let conninfo = self.conninfo(&upstream.host, upstream.port, upstream.acknowledges);
         let rule = SyncRule {
             required_acks: upstream.required_acks,
@@ -101,95 +102,95 @@ impl Postgres {
         let timeout = format!("{}ms", (upstream.heartbeat_ms.saturating_mul(4)).clamp(2000, 60_000));
         let changed = sync_rule::write(&mut session, &sync_rule::names(&rule)).await?;
         if changed {
-            self.memory().forget_rule();
+            self.state().reset_rule();
         }
-        let mut upstreams = vec![("primary_conninfo", conninfo.as_str()), ("wal_receiver_timeout", timeout.as_str())];
+        let mut params = vec![("primary_conninfo", conninfo.as_str()), ("wal_receiver_timeout", timeout.as_str())];
         let slots = self.slot_settings(upstream.member);
-        upstreams.extend(slots.iter().map(|(name, value)| (*name, value.as_str())));
-        upstreams.extend(self.feedback(upstream.member).map(|feedback| ("hot_standby_feedback", feedback)));
+        params.extend(slots.iter().map(|(name, value)| (*name, value.as_str())));
+        params.extend(self.feedback(upstream.member).map(|feedback| ("hot_standby_feedback", feedback)));
         self.write_pass_file(&mut session).await?;
-        let is_new = self.write_upstream(&mut session, &upstreams).await?;
-        // Only another connection string ends the receiver.
-        if now.conninfo != conninfo {
-            self.memory().forget_stream();
-            // Of copies that were made from it while it was primary.
+        let is_new = self.write_upstream(&mut session, &params).await?;
+        // Only a changed connection string restarts the receiver.
+        if progress.conninfo != conninfo {
+            self.state().reset_stream();
+            // Clone slots left from this server's time as primary.
             drop_slots(&mut session, "true").await;
-            self.yield_slots(&mut session, &upstream.members).await;
+            self.prepare_replica_slots(&mut session, &upstream.members).await;
             let old = receiver_pid(&mut session).await?;
-            self.reread(&mut session, HOLD_UP_FOLLOWER).await?;
-            wait_for_end_of(&mut session, &old, upstream, &self.application_name(upstream.acknowledges)).await?;
+            self.reload_conninfo(&mut session, FOLLOW_GRACE).await?;
+            wait_for_exit(&mut session, &old, upstream, &self.application_name(upstream.acknowledges)).await?;
             tracing::info!(primary = %upstream.member, acknowledges = upstream.acknowledges, "following");
         } else if changed || is_new {
             self.reload(&mut session).await?;
             self.control.target().barrier(&call).await?;
         }
-        // A promotion shall find them open.
+        // Open these connections in advance for a promotion.
         self.marker.lock(call).await?;
         self.status.lock(call).await?;
         Ok(())
     }
 
-    /// Refuses to follow a primary whose history is not ours. Records, not bytes: what was received of a record that no
-    /// longer continues is overwritten.
-    async fn compare(&self, session: &mut Lease<'_>, upstream: &Upstream) -> Result<(), EngineError> {
-        let Some(Position::Postgres(theirs)) = &upstream.primary_position else { return Ok(()) };
+    /// Refuses to follow a primary whose history has diverged. Only complete records count, because a partial record is
+    /// overwritten.
+    async fn check_history(&self, session: &mut SessionGuard<'_>, upstream: &Upstream) -> Result<(), EngineError> {
+        let Some(Position::Postgres(primary)) = &upstream.primary_position else { return Ok(()) };
         let progress = wal::progress(session).await?;
         let progress = match progress.conninfo.is_empty() {
             true => {
-                let what = ("all local WAL to be replayed", HOLD_UP_FOLLOWER);
-                wait_for(session, what, Progress::all_replayed).await.map_err(not_yet)?
+                let wait = ("all local WAL to be replayed", FOLLOW_GRACE);
+                wait_for(session, wait, Progress::all_replayed).await.map_err(as_retryable)?
             }
             false => progress,
         };
-        let ours = wal::held(session, &progress).await?;
-        if wal::can_follow(&ours, theirs) {
-            self.memory().diverged = None;
+        let local = wal::replayed(session, &progress).await?;
+        if wal::can_follow(&local, primary) {
+            self.state().diverged = None;
             return Ok(());
         }
-        let detail = format!("this server's history ends at {ours}, which is not on that of {} at {theirs}", upstream.member);
-        self.memory().diverged = Some(detail.clone());
+        let detail = format!("this server's history ends at {local}, which is not on that of {} at {primary}", upstream.member);
+        self.state().diverged = Some(detail.clone());
         Err(session.call().error(Fault::Diverged, detail))
     }
 
-    /// Writes whom to receive from: nobody without any settings. In force after a reload. Returns whether it is new.
-    async fn write_upstream(&self, session: &mut Lease<'_>, upstream: &[(&str, &str)]) -> Result<bool, EngineError> {
+    /// Writes the upstream's settings, which apply after a reload. An empty list detaches. Returns whether they changed.
+    async fn write_upstream(&self, session: &mut SessionGuard<'_>, upstream: &[(&str, &str)]) -> Result<bool, EngineError> {
         let path = settings::receiver_file(&self.config);
         let lines: Vec<String> = upstream.iter().map(|(name, value)| settings::setting(name, value)).collect();
-        // `COPY` doubles backslashes, and the server's reader of settings takes two for one.
+        // `COPY` doubles backslashes, and the configuration parser unescapes them.
         let text: String = lines.iter().map(|line| format!("{}\n", line.replace('\\', "\\\\"))).collect();
         let file = literal(&path.display().to_string());
-        let known = session.row(&format!("SELECT pg_read_file({file}, 0, 65536, true) AS text")).await?;
-        let is_new = known.text("text") != text;
-        // Also nobody when it is nobody already: a call that was given up may have written since.
+        let current = session.row(&format!("SELECT pg_read_file({file}, 0, 65536, true) AS text")).await?;
+        let is_new = current.text("text") != text;
+        // Always rewrite when detaching, because an abandoned call may have written the file since.
         if is_new || upstream.is_empty() {
             reload::write(session, &path, &lines).await?;
         }
         Ok(is_new)
     }
 
-    /// Reloads, and returns when the startup process has read `primary_conninfo` anew.
-    async fn reread(&self, session: &mut Lease<'_>, hold_up: Duration) -> Result<(), EngineError> {
+    /// Reloads, and waits until the startup process has reread `primary_conninfo`.
+    async fn reload_conninfo(&self, session: &mut SessionGuard<'_>, grace: Duration) -> Result<(), EngineError> {
         let call = session.call();
         self.reload(session).await?;
         self.control.target().barrier(&call).await?;
         session.run("SELECT pg_wal_replay_pause()").await?;
-        let mut obstacle = Obstacle { hold_up, since: None };
+        let mut blockers = ReplayBlockers { grace, since: None };
         let paused = loop {
             let state = "SELECT pg_get_wal_replay_pause_state() AS state, \
                  (SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup' LIMIT 1) AS startup_wait";
-            let looked = match session.row(state).await {
+            let checked = match session.row(state).await {
                 Ok(row) if row.text("state") == "paused" => break Ok(()),
-                Ok(row) => obstacle.look(session, wal::is_held_up(row.text("startup_wait"))).await,
+                Ok(row) => blockers.enforce(session, wal::is_replay_blocked(row.text("startup_wait"))).await,
                 Err(error) => Err(error),
             };
-            if looked.is_err() {
-                break looked;
+            if checked.is_err() {
+                break checked;
             }
-            if let Err(error) = call.pause(LOOK, "the startup process to load the settings").await {
+            if let Err(error) = call.pause(POLL_INTERVAL, "the startup process to load the settings").await {
                 break Err(error);
             }
         };
-        // Replay must go on whatever happened; a promotion resumes it as well.
+        // Replay must resume in every case. A promotion also resumes it.
         session.run("SELECT pg_wal_replay_resume()").await?;
         paused
     }
@@ -203,39 +204,39 @@ impl Postgres {
         let account = replication_account(self.config.member);
         let name = self.application_name(acknowledges);
         let source = self.config.wire.source();
-        let anchors = crate::replication_tls::anchors_path(&self.config.data_dir, source.unwrap_or_default());
-        let value = |text: &str| format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"));
+        let ca_file = crate::replication_tls::anchors_path(&self.config.data_dir, source.unwrap_or_default());
+        let quote = |text: &str| format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"));
         format!(
             "host={} port={port} user={account} application_name={name} passfile={} dbname={} {} \
              gssencmode=disable connect_timeout=2 keepalives=1 keepalives_idle=2 keepalives_interval=1 keepalives_count=3 \
              tcp_user_timeout=5000 options='-c wal_sender_timeout=5s -c tcp_user_timeout=10s'",
-            value(host),
-            value(&settings::pass_file(&self.config).display().to_string()),
-            // Whoever copies people's slots opens a session there.
-            if self.keeps_slots() { "postgres" } else { "replication" },
-            tls::words(&self.config, self.major(), source, &anchors),
+            quote(host),
+            quote(&settings::pass_file(&self.config).display().to_string()),
+            // The slot sync worker connects to this database.
+            if self.syncs_slots() { "postgres" } else { "replication" },
+            tls::conninfo_options(&self.config, self.major(), source, &ca_file),
         )
     }
 }
 
-/// Has the supervisor complete a segment that hides what we hold (else the promotion panics, and a restart holds less), or begin one that the
-/// server would wait for in vain.
-async fn mend(host: &dyn Host, call: &Call) -> Result<(), EngineError> {
-    let pages = ask_to_mend(host, call, Ask::MendWal).await?;
+/// Has the supervisor complete a partial segment that shadows local WAL, which would make a promotion panic and a restart lose
+/// WAL. It also creates a segment that the server would wait for forever.
+async fn repair_wal(host: &dyn Host, call: &Call) -> Result<(), EngineError> {
+    let pages = request_repair(host, call, Rpc::MendWal).await?;
     if pages > 0 {
         tracing::info!(pages, "completed a partly received WAL segment");
     }
     Ok(())
 }
 
-/// How many parts were mended.
-pub(super) async fn ask_to_mend(host: &dyn Host, call: &Call, ask: Ask) -> Result<usize, EngineError> {
+/// Returns the number of repaired parts.
+pub(super) async fn request_repair(host: &dyn Host, call: &Call, request: Rpc) -> Result<usize, EngineError> {
     loop {
-        match host.ask(ask.clone(), call.until.saturating_duration_since(Instant::now())).await {
-            Ok(Done::Mended { parts }) => return Ok(parts),
+        match host.ask(request.clone(), call.deadline.saturating_duration_since(Instant::now())).await {
+            Ok(RpcReply::Mended { parts }) => return Ok(parts),
             Ok(other) => return Err(call.error(Fault::Tool, format!("the supervisor answered {other:?}"))),
             // A disk probe may be under way, or the server may have removed a segment meanwhile.
-            Err(error) if error.fault == Fault::Tool => call.pause(MEND_AGAIN, &error.detail).await?,
+            Err(error) if error.fault == Fault::Tool => call.pause(REPAIR_RETRY_DELAY, &error.detail).await?,
             Err(error) => return Err(error),
         }
     }
@@ -248,77 +249,74 @@ pub(super) fn member_of(application_name: &str) -> Option<(MemberId, bool)> {
         None => (application_name, true),
     };
     let number = name.strip_prefix("regent_m")?;
-    let plain = !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit());
-    plain.then(|| number.parse().ok()).flatten().map(|number| (MemberId(number), acknowledges))
+    let is_numeric = !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit());
+    is_numeric.then(|| number.parse().ok()).flatten().map(|number| (MemberId(number), acknowledges))
 }
 
-/// Nothing was changed: it is asked again, and the server goes on replaying.
-fn not_yet(error: EngineError) -> EngineError {
+/// Turns a timeout into a refusal. Nothing has changed, so the caller retries while the server keeps replaying.
+fn as_retryable(error: EngineError) -> EngineError {
     let fault = if error.fault == Fault::Timeout { Fault::Refused } else { error.fault };
     EngineError { fault, ..error }
 }
 
-/// Queries of clients that keep the replay from going on, a dump's against a change of its table. The server lets them for seconds, or for
-/// ever if it is set so; but nobody can be appointed before every replica has told what it holds.
-struct Obstacle {
-    /// Let be for so long.
-    hold_up: Duration,
+/// Tracks client queries that block WAL replay, such as a dump that conflicts with DDL. The server tolerates them for seconds, or
+/// forever if so configured. But no member can be promoted until every replica has reported its position.
+struct ReplayBlockers {
+    grace: Duration,
     since: Option<Instant>,
 }
 
-// === impl Obstacle ===
-
-impl Obstacle {
-    /// Ends the sessions of clients when they have held the replay up for too long.
-    async fn look(&mut self, session: &mut Lease<'_>, held_up: bool) -> Result<(), EngineError> {
-        if !held_up {
+impl ReplayBlockers {
+    /// Terminates the client sessions once they have blocked replay for longer than `grace`.
+    async fn enforce(&mut self, session: &mut SessionGuard<'_>, is_blocked: bool) -> Result<(), EngineError> {
+        if !is_blocked {
             self.since = None;
-        } else if self.since.get_or_insert_with(Instant::now).elapsed() >= self.hold_up {
+        } else if self.since.get_or_insert_with(Instant::now).elapsed() >= self.grace {
             self.since = None;
             let sql = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
                  WHERE backend_type = 'client backend' AND usename IS DISTINCT FROM 'regent'";
-            let ended = session.rows(sql).await?.len();
-            tracing::warn!(ended, "Terminated client sessions whose queries blocked WAL replay on this replica");
+            let terminated = session.rows(sql).await?.len();
+            tracing::warn!(terminated, "Terminated client sessions whose queries blocked WAL replay on this replica");
         }
         Ok(())
     }
 }
 
-/// Waits until the server says of itself what `enough` wants.
+/// Polls the server's WAL progress until `is_done` accepts it.
 pub(super) async fn wait_for(
-    session: &mut Lease<'_>,
-    (what, hold_up): (&'static str, Duration),
-    enough: impl Fn(&Progress) -> bool + Send,
+    session: &mut SessionGuard<'_>,
+    (description, grace): (&'static str, Duration),
+    is_done: impl Fn(&Progress) -> bool + Send,
 ) -> Result<Progress, EngineError> {
-    let mut obstacle = Obstacle { hold_up, since: None };
+    let mut blockers = ReplayBlockers { grace, since: None };
     loop {
         let progress = wal::progress(session).await?;
-        if enough(&progress) {
+        if is_done(&progress) {
             return Ok(progress);
         }
-        obstacle.look(session, progress.held_up).await?;
-        session.call().pause(LOOK, what).await?;
+        blockers.enforce(session, progress.is_blocked).await?;
+        session.call().pause(POLL_INTERVAL, description).await?;
     }
 }
 
-/// Receives until `reach` is held, or until only the rest of the deadline is left.
-async fn wait_to_reach(session: &mut Lease<'_>, reach: &regent_core::position::WalPosition) -> Result<(), EngineError> {
-    let until = session.call().until.checked_sub(REST).unwrap_or_else(Instant::now);
+/// Keeps streaming until `target` is replayed, or only [`FREEZE_RESERVE`] of the deadline remains.
+async fn wait_to_reach(session: &mut SessionGuard<'_>, target: &regent_core::position::WalPosition) -> Result<(), EngineError> {
+    let until = session.call().deadline.checked_sub(FREEZE_RESERVE).unwrap_or_else(Instant::now);
     loop {
         let progress = wal::progress(session).await?;
         let replayed = progress.replayed.unwrap_or_default();
-        // Cheap look first: the timeline takes two more queries.
-        if replayed >= reach.lsn && wal::held(session, &progress).await?.contains(reach) {
+        // Compare the LSN first, because the timeline takes two more queries.
+        if replayed >= target.lsn && wal::replayed(session, &progress).await?.contains(target) {
             return Ok(());
         }
-        if Instant::now() + LOOK >= until {
+        if Instant::now() + POLL_INTERVAL >= until {
             return Ok(());
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn receiver_pid(session: &mut Lease<'_>) -> Result<String, EngineError> {
+async fn receiver_pid(session: &mut SessionGuard<'_>) -> Result<String, EngineError> {
     let sql = "SELECT coalesce(max(pid), 0)::text AS pid FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
     Ok(session.row(sql).await?.text("pid").to_owned())
 }
@@ -326,7 +324,7 @@ async fn receiver_pid(session: &mut Lease<'_>) -> Result<String, EngineError> {
 /// Waits until the receiver with the old settings is gone: it acknowledges under its old name until then.
 ///
 /// A concurrent reload, as for a renewed certificate, can apply the new settings early. `old` is then the new receiver, and stays.
-async fn wait_for_end_of(session: &mut Lease<'_>, old: &str, upstream: &Upstream, name: &str) -> Result<(), EngineError> {
+async fn wait_for_exit(session: &mut SessionGuard<'_>, old: &str, upstream: &Upstream, name: &str) -> Result<(), EngineError> {
     let new_receiver = format!(
         "SELECT pid FROM pg_stat_wal_receiver WHERE sender_host = {} AND sender_port = {} AND strpos(conninfo, {}) > 0",
         literal(&upstream.host),
@@ -334,7 +332,7 @@ async fn wait_for_end_of(session: &mut Lease<'_>, old: &str, upstream: &Upstream
         literal(&format!(" application_name={name} ")),
     );
     while old != "0" && receiver_pid(session).await? == old && session.rows(&new_receiver).await?.is_empty() {
-        session.call().pause(LOOK, "the old receiver to end").await?;
+        session.call().pause(POLL_INTERVAL, "the old receiver to end").await?;
     }
     Ok(())
 }
@@ -344,7 +342,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_members_own_name_acknowledges() {
+    fn only_the_plain_member_name_acknowledges() {
         assert_eq!(member_of("regent_m3"), Some((MemberId(3), true)));
         assert_eq!(member_of("regent_m3_async"), Some((MemberId(3), false)));
         for other in ["regent_m", "regent_m+3", "regent_mx", "pg_basebackup", "regent_m3_asyncx", ""] {

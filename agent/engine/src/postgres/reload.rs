@@ -5,38 +5,36 @@
 
 use std::path::Path;
 
-use super::session::{Lease, literal};
+use super::session::{SessionGuard, literal};
 use super::{Postgres, settings};
 use crate::error::EngineError;
 
-/// The first thing for which the server would take nothing. What it only cannot apply, or not now, keeps nothing else from counting.
-const WRONG: &str = "SELECT sourcefile AS file, sourceline::text AS line, error FROM pg_file_settings \
+/// The first error that makes the server ignore a reload. A value that merely cannot be applied does not affect the others.
+const FIRST_ERROR: &str = "SELECT sourcefile AS file, sourceline::text AS line, error FROM pg_file_settings \
      WHERE error <> 'setting could not be applied' AND sourcefile IS NOT NULL LIMIT 1";
 
-/// What counts of the user's files.
+/// The effective values from the user's files.
 const LOADED: &str = "SELECT name, setting FROM pg_settings WHERE sourcefile !~ '/(regent[^/]*|postgresql[.]auto)[.]conf$'";
 
-/// The rest, as it is written there now. A session does not see what the files say where it has a value of its own, as ours has
-/// of `timezone` and `statement_timeout`; nor names that only applications know, or libraries that it has not loaded.
+/// The remaining values, as the files have them now. `pg_settings` hides a file's value if the session overrides it, as this one
+/// does for `timezone` and `statement_timeout`. It also omits custom parameters and those of unloaded libraries.
 const HIDDEN: &str = "SELECT f.name, f.setting FROM pg_file_settings f LEFT JOIN pg_settings s ON lower(s.name) = lower(f.name) \
      WHERE f.error IS NULL AND f.sourcefile !~ '/(regent[^/]*|postgresql[.]auto)[.]conf$' \
      AND (s.name IS NULL OR s.source IN ('global', 'database', 'user', 'database user', 'client', 'session')) ORDER BY f.seqno";
 
-/// Writes a file of settings beside the running server; neither durable nor atomic ([`settings`] tells why that is enough).
-pub(super) async fn write(session: &mut Lease<'_>, path: &Path, lines: &[String]) -> Result<(), EngineError> {
+/// Writes a configuration file through the running server. The write is neither durable nor atomic: see [`settings`].
+pub(super) async fn write(session: &mut SessionGuard<'_>, path: &Path, lines: &[String]) -> Result<(), EngineError> {
     let rows: Vec<String> = lines.iter().map(|line| literal(line)).collect();
     let path = literal(&path.display().to_string());
     session.run(&format!("COPY (SELECT unnest(ARRAY[{}]::text[])) TO {path}", rows.join(", "))).await
 }
 
-// === impl Postgres ===
-
 impl Postgres {
-    /// Asks for it; a barrier tells when the postmaster has done it.
-    pub(super) async fn reload(&self, session: &mut Lease<'_>) -> Result<(), EngineError> {
-        let rows = session.rows(&format!("{WRONG}; SELECT pg_reload_conf()")).await?;
-        let Some(wrong) = rows.iter().find(|row| row.optional("error").is_some()) else { return Ok(()) };
-        let (file, line, error) = (wrong.text("file"), wrong.text("line"), wrong.text("error"));
+    /// Requests a reload. Use a barrier to wait until the postmaster has done it.
+    pub(super) async fn reload(&self, session: &mut SessionGuard<'_>) -> Result<(), EngineError> {
+        let rows = session.rows(&format!("{FIRST_ERROR}; SELECT pg_reload_conf()")).await?;
+        let Some(invalid) = rows.iter().find(|row| row.optional("error").is_some()) else { return Ok(()) };
+        let (file, line, error) = (invalid.text("file"), invalid.text("line"), invalid.text("error"));
         tracing::error!(
             file,
             line,

@@ -1,7 +1,7 @@
 //! Rejoins a former primary with `pg_rewind`, which copies only the differences.
 //!
 //! ```text
-//!   the primary lets us in ─► DoubtData ─► pg_rewind ─► start, receiving ─► consistent ─► stop ─► EndData
+//!   log in to the primary ─► mark the data incomplete ─► pg_rewind ─► start, streaming ─► consistent ─► stop ─► mark complete
 //! ```
 //!
 //! Rewound data are consistent only after receiving the WAL that the primary wrote meanwhile. A normal start does not stream
@@ -10,95 +10,92 @@
 
 use std::time::Duration;
 
-use regent_supervisor::protocol::{Ask, FileContent, Job, Tool};
+use regent_supervisor::protocol::{FileContent, Job, Rpc, Tool};
 use tokio::time::{Instant, sleep};
 
-use super::copy_watch::{Reads, watch};
-use super::directory::{WATCHED, ask, locked_out, run_tool, stop_cleanly};
-use super::inquiry::Verdict;
-use super::pending::opened;
-use super::session::{Call, Lease, Target};
+use super::copy_watch::{CopyTool, watch};
+use super::diagnosis::Diagnosis;
+use super::directory::{COPY_TIMEOUT, explain_lockout, request, run_tool, stop_cleanly};
+use super::session::{Call, SessionGuard, Target};
+use super::stalled_standby::wait_until_open;
 use super::{Postgres, settings};
-use crate::bootstrap::SYNCED;
+use crate::bootstrap::SYNC_TIMEOUT;
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::types::Donor;
 
-const DOING: &str = "rewind";
+const ACTION: &str = "rewind";
 
-/// The primary answers within this.
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// So long a member that is locked out knocks.
-const LET_IN: Duration = Duration::from_secs(2);
+/// How long a locked-out member retries its login.
+const LOCKOUT_WAIT: Duration = Duration::from_secs(2);
 
-/// Whether pg_rewind finds the primary's timeline. Before PostgreSQL 16 it reads only the last checkpoint's, and takes that of a new
-/// primary for the old one until its first checkpoint has ended.
+/// Whether `pg_rewind` finds the primary's timeline. Before PostgreSQL 16 it reads that of the last checkpoint, which is the old
+/// timeline until a new primary has completed a checkpoint.
 const CHECKPOINTED: &str = "\
     SELECT (current_setting('server_version_num')::int >= 160000 \
             OR lpad(upper(to_hex(timeline_id)), 8, '0') = substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))::text AS checkpointed \
     FROM pg_control_checkpoint()";
 
-/// A copy gets the history of the timeline on which it is made, and WAL from there on.
-fn history_of(timeline: u32) -> String {
+/// A clone has only the history file of the timeline on which it was taken, and the WAL from there on.
+fn has_history_sql(timeline: u32) -> String {
     format!("SELECT 1 FROM pg_ls_waldir() WHERE name = '{timeline:08X}.history'")
 }
 
-/// For what takes no time.
-const SHORT: Duration = Duration::from_secs(30);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A member that has left the sync set is let in again with its next report or the one after: the server is not started for that time.
-async fn let_in(primary: &Target) -> Result<Lease<'_>, EngineError> {
-    let until = Instant::now() + LET_IN;
+/// A member that left the sync set is readmitted within its next two reports. Retrying avoids a server start in between.
+async fn connect_with_retry(primary: &Target) -> Result<SessionGuard<'_>, EngineError> {
+    let until = Instant::now() + LOCKOUT_WAIT;
     loop {
-        match primary.connect(Call::new(DOING, CONNECT)).await.map_err(locked_out) {
-            Err(error) if error.fault == Fault::Refused && Instant::now() < until => sleep(LET_IN / 20).await,
+        match primary.connect(Call::new(ACTION, CONNECT_TIMEOUT)).await.map_err(explain_lockout) {
+            Err(error) if error.fault == Fault::Refused && Instant::now() < until => sleep(LOCKOUT_WAIT / 20).await,
             session => return session,
         }
     }
 }
 
-// === impl Postgres ===
-
 impl Postgres {
     pub(super) async fn rewind_now(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
         let account = replication_account(self.config.member);
         let primary = Target::to_member(&self.config, Some(donor.member), &donor.host, donor.port);
-        if let Some(Verdict::Recycled(why)) = &self.memory().verdict {
-            return Err(EngineError::new(DOING, Fault::Diverged, why.clone()));
+        if let Some(Diagnosis::Recycled(reason)) = &self.state().diagnosis {
+            return Err(EngineError::new(ACTION, Fault::Diverged, reason.clone()));
         }
-        // Nothing was changed yet: it is asked again.
-        let away = |error: EngineError| EngineError::new(DOING, Fault::Refused, locked_out(error).detail);
-        let mut session = let_in(&primary).await.map_err(away)?;
-        let row = session.row(CHECKPOINTED).await.map_err(away)?;
+        // Nothing has changed yet, so the caller may retry.
+        let retryable = |error: EngineError| EngineError::new(ACTION, Fault::Refused, explain_lockout(error).detail);
+        let mut session = connect_with_retry(&primary).await.map_err(retryable)?;
+        let row = session.row(CHECKPOINTED).await.map_err(retryable)?;
         if !row.flag("checkpointed") {
-            return Err(EngineError::new(DOING, Fault::Refused, "the primary has not finished its first checkpoint yet"));
+            return Err(EngineError::new(ACTION, Fault::Refused, "the primary has not finished its first checkpoint yet"));
         }
-        let ours = self.memory().newest.as_ref().map_or(1, |(timeline, _)| *timeline);
-        if ours > 1 && session.rows(&history_of(ours)).await.map_err(away)?.is_empty() {
-            let why = format!("the primary was itself cloned after timeline {ours} had ended, and lacks the WAL that follows it");
-            return Err(EngineError::new(DOING, Fault::Diverged, why));
+        let local = self.state().latest_timeline.as_ref().map_or(1, |(timeline, _)| *timeline);
+        if local > 1 && session.rows(&has_history_sql(local)).await.map_err(retryable)?.is_empty() {
+            let reason =
+                format!("the primary was itself cloned after timeline {local} had ended, and lacks the WAL that follows it");
+            return Err(EngineError::new(ACTION, Fault::Diverged, reason));
         }
         drop(session);
-        ask(host, Ask::Run(Job::DoubtData), SHORT).await?;
-        // From here on nothing is as it was: no error may say so.
-        self.change(host, donor, &account).await.map_err(|error| match error.fault.is_refusal() {
+        request(host, Rpc::Run(Job::DoubtData), SHORT_TIMEOUT).await?;
+        // The data is modified from here on. No error may be a refusal, which would imply that nothing changed.
+        self.rewind_data(host, donor, &account).await.map_err(|error| match error.fault.is_refusal() {
             true => EngineError { fault: Fault::Server, ..error },
             false => error,
         })
     }
 
-    async fn change(&self, host: &dyn Host, donor: &Donor, account: &str) -> Result<(), EngineError> {
+    async fn rewind_data(&self, host: &dyn Host, donor: &Donor, account: &str) -> Result<(), EngineError> {
         let source = Target::to_member(&self.config, Some(donor.member), &donor.host, donor.port);
-        // It reads all that was written since the histories parted.
-        watch(host, &source, Reads::Rewind, self.run_pg_rewind(host, donor, account)).await?;
+        // `pg_rewind` reads everything written since the histories diverged.
+        watch(host, &source, CopyTool::Rewind, self.run_pg_rewind(host, donor, account)).await?;
         host.progress(0.9, "receiving what the primary wrote meanwhile");
         let started = self.become_consistent(host, donor).await;
-        let stopped = stop_cleanly(host, DOING).await;
+        let stopped = stop_cleanly(host, ACTION).await;
         started?;
         stopped?;
-        ask(host, Ask::Run(Job::EndData), SYNCED).await?;
+        request(host, Rpc::Run(Job::EndData), SYNC_TIMEOUT).await?;
         host.progress(1.0, "rewound");
         Ok(())
     }
@@ -107,25 +104,25 @@ impl Postgres {
         let secret = self.config.run_dir.join("rewind.pgpass");
         let source = format!("{} dbname=postgres", self.donor_conninfo(donor, account));
         let mut args = vec!["-D".to_owned(), self.config.data_dir.display().to_string(), format!("--source-server={source}")];
-        // Our own stop was clean; single-user mode would know none of our settings.
-        // The start that follows syncs every file, on whatever volume, and the data count only after that.
+        // The server stopped cleanly, and single-user mode would lack Regent's settings. The following start syncs every file on
+        // every volume, and the data is valid only after that.
         args.extend(["--no-ensure-shutdown", "--no-sync", "--progress"].map(str::to_owned));
         let env = [("PGPASSFILE", secret.display().to_string()), ("LC_ALL", "C".to_owned())];
         let env = env.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         let mut secrets =
             vec![FileContent { path: secret, text: settings::pass_line(account, &self.config.replication_password) }];
-        secrets.extend(self.donor_anchors(donor));
-        // "No rewind required": nothing was written apart, and another start finds the way that the last one missed.
-        run_tool(host, "run pg_rewind", Tool::PgRewind, args, env, secrets, WATCHED).await.map(drop)
+        secrets.extend(self.donor_ca(donor));
+        // "No rewind required" is a success: no writes diverged, and another start finds the timeline that the last one missed.
+        run_tool(host, "run pg_rewind", Tool::PgRewind, args, env, secrets, COPY_TIMEOUT).await.map(drop)
     }
 
     async fn become_consistent(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
-        self.config.wire.follows(donor.member);
+        self.config.wire.set_source(donor.member);
         let mut start = settings::receiving(&self.config, self.major(), &self.conninfo(&donor.host, donor.port, false));
-        self.write_changes(&mut start);
-        ask(host, Ask::Start(start), SHORT).await?;
+        self.add_cdc_args(&mut start);
+        request(host, Rpc::Start(start), SHORT_TIMEOUT).await?;
         let target = self.control.target().clone();
         let source = Target::to_member(&self.config, Some(donor.member), &donor.host, donor.port);
-        opened(host, &target, Some(&source)).await
+        wait_until_open(host, &target, Some(&source)).await
     }
 }

@@ -1,13 +1,13 @@
 //! SQL sessions with the local PostgreSQL server: the simple protocol, deadlines and error classification.
 //!
 //! ```text
-//!   engine ───── lock ─────► [ Lease ] ── rows / row / run ──► simple query ──► server
-//!                               └── the connection is taken out while a statement is under way: one that timed out,
-//!                                   broke or was dropped never comes back
+//!   engine ─ lock ─► [ SessionGuard ] ── rows / row / run ──► simple query ──► server
+//!                               └── the connection is taken out while a statement runs, and is discarded if
+//!                                   that statement times out, breaks the connection or is cancelled
 //! ```
 //!
-//! No pool, and nothing prepared but what probes ask. A statement that missed its deadline leaves the wire in the middle of a message, so
-//! its connection is never used again; the *server* goes on executing it until its own `statement_timeout`.
+//! There is no pool, and only probes use prepared statements. A statement that misses its deadline leaves the protocol in
+//! mid-message, so its connection is never reused. The *server* keeps executing it until its own `statement_timeout`.
 
 mod defaults;
 mod fault;
@@ -22,53 +22,50 @@ use tokio::time::Instant;
 use crate::error::{EngineError, Fault};
 
 pub(crate) use defaults::TOOL_OPTIONS;
-pub(crate) use lease::{Lease, PersistentConnection};
+pub(crate) use lease::{PersistentConnection, SessionGuard};
 pub(crate) use row::Row;
 pub(crate) use target::{Target, ToolLogin};
 
-/// What is being done, and until when; each statement of a call shares it.
+/// The description and deadline of an operation, shared by all its statements.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Call {
-    /// For the error: a bare verb.
-    pub(crate) doing: &'static str,
-    /// The end of the whole call.
-    pub(crate) until: Instant,
+    /// A verb phrase for error messages.
+    pub(crate) action: &'static str,
+    pub(crate) deadline: Instant,
 }
 
-// === impl Call ===
-
 impl Call {
-    /// A call that starts now.
-    pub(crate) fn new(doing: &'static str, deadline: Duration) -> Self {
-        Self { doing, until: Instant::now() + deadline }
+    pub(crate) fn new(action: &'static str, timeout: Duration) -> Self {
+        Self { action, deadline: Instant::now() + timeout }
     }
 
-    /// An error of this call's.
     pub(crate) fn error(&self, fault: Fault, detail: impl Into<String>) -> EngineError {
-        EngineError::new(self.doing, fault, detail)
+        EngineError::new(self.action, fault, detail)
     }
 
-    /// Waits a moment, or fails when the call's time is over. Between two looks at something that sends no event.
-    pub(crate) async fn pause(&self, moment: Duration, waiting_for: &str) -> Result<(), EngineError> {
-        if Instant::now() + moment >= self.until {
+    /// Sleeps between two polls, or fails if that would pass the deadline.
+    pub(crate) async fn pause(&self, interval: Duration, waiting_for: &str) -> Result<(), EngineError> {
+        if Instant::now() + interval >= self.deadline {
             return Err(self.error(Fault::Timeout, format!("waiting for {waiting_for}")));
         }
-        tokio::time::sleep(moment).await;
+        tokio::time::sleep(interval).await;
         Ok(())
     }
 }
 
-/// Asks again whenever a replay has ended the question: one that is behind waits for no query. The deadline of `ask`'s call ends this.
-pub(crate) async fn despite_replay<T, F: Future<Output = Result<T, EngineError>>>(ask: impl Fn() -> F) -> Result<T, EngineError> {
+/// Retries `query` whenever a recovery conflict cancels it, as a lagging standby does at once. The query's deadline ends the loop.
+pub(crate) async fn retry_on_conflict<T, F: Future<Output = Result<T, EngineError>>>(
+    query: impl Fn() -> F,
+) -> Result<T, EngineError> {
     loop {
-        match ask().await {
+        match query().await {
             Err(error) if error.sqlstate() == Some("40001") => {}
-            told => return told,
+            result => return result,
         }
     }
 }
 
-/// `text` as an SQL literal, quotes included (`standard_conforming_strings` is on in every session of ours).
+/// `text` as a quoted SQL literal. All of Regent's sessions have `standard_conforming_strings` on.
 pub(crate) fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
@@ -83,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_literal_ends_where_it_should() {
+    fn literals_and_identifiers_escape_quotes() {
         assert_eq!(literal(r"it's a \ trap"), r"'it''s a \ trap'");
         assert_eq!(identifier("a\"b"), "\"a\"\"b\"");
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   pg_hba.conf             HA-owned: regent from this machine, replicas, and for clients the line
-//!                             host @regent_clients all all md5 (which takes both kinds of password)
+//!                             host @regent_clients all all md5 (which accepts MD5 and SCRAM passwords)
 //!                           or custom rules ([`super::hba`]), behind the line
 //!                             host @regent_shut all all reject
 //!   regent_clients          one word: "regent-closed" (no such database) or "all"; reset at every start
@@ -14,31 +14,31 @@
 //!   standby.signal          every start is a start as a standby; only a promotion makes a primary
 //! ```
 //!
-//! The agent has no access to these files while the server runs. The word and the upstream are changed by `COPY … TO`, which
-//! works on a standby too, and a reload. That write is neither durable nor atomic, and need not be: a start closes and detaches
-//! again, a torn file is a syntax error, upon which the server keeps the settings it has, and an empty one receives from nobody.
-//! `ALTER SYSTEM` flushes four times, in the middle of a failover; it is for the sync rule, where a torn file could
-//! release them.
+//! The agent cannot access these files while the server runs. It changes the client keyword and the upstream with `COPY … TO`,
+//! which also works on a standby, and a reload. That write need not be durable or atomic. A start blocks clients and detaches
+//! again, a torn file is a syntax error that leaves the current settings in effect, and an empty file means no upstream. `ALTER
+//! SYSTEM` flushes four times, which slows a failover. It is used only for the sync rule, where a torn file could release waiting
+//! commits.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use regent_core::EngineKind;
-use regent_core::server_settings::plain_name;
-use regent_supervisor::protocol::{FileContent, Mend, Start};
+use regent_core::server_settings::canonical_name;
+use regent_supervisor::protocol::{FileContent, Start, StartRepair};
 
 use super::hba::{self, Clients};
-use super::owned;
+use super::managed;
 use crate::config::{Config, Secret, foreign_files, replication_account};
 
-/// Size of a WAL segment, MiB. At a promotion the new primary, and then each replica, fills a whole one and flushes it before
-/// anything is acknowledged: with PostgreSQL's 16 MiB that is a fifth of a failover.
+/// The WAL segment size in MiB. At a promotion the new primary, and then each replica, writes and flushes a whole segment before
+/// any commit is acknowledged. With the default 16 MiB that is a fifth of the failover time.
 pub(super) const SEGMENT_MB: u32 = 4;
 
-/// Connections kept back for the agent: three kept ones, a probe, a background checkpoint, and room for a mishap.
-pub(super) const RESERVED: u32 = 8;
+/// For the agent: three persistent connections, a probe, a background checkpoint, and spares.
+pub(super) const RESERVED_CONNECTIONS: u32 = 8;
 
-/// The settings file that the server is given.
+/// The server's `config_file`.
 const MAIN_FILE: &str = "regent.conf";
 const RECEIVER_FILE: &str = "regent_receiver.conf";
 /// See [`super::tls`].
@@ -48,15 +48,15 @@ const PASS_FILE: &str = "regent.pgpass";
 /// All members' replication accounts belong to this role.
 pub(super) const REPLICAS_ROLE: &str = "regent_replicas";
 
-/// The start as a standby: detached, closed, waiting for nobody.
+/// A start as a standby: detached, closed to clients, and without a sync rule.
 pub(super) fn standby(config: &Config, major: u32) -> Start {
     let mut start = common(config, &listen_addresses(&config.listen), major);
     start.files.push(file("standby.signal", String::new()));
-    start.mend = Some(Mend::Wal);
+    start.mend = Some(StartRepair::Wal);
     start
 }
 
-/// The start as a standby that receives at once: what was rewound is consistent only then.
+/// A start as a standby that streams immediately, which rewound data needs to become consistent.
 pub(super) fn receiving(config: &Config, major: u32, conninfo: &str) -> Start {
     let mut start = standby(config, major);
     start.files.retain(|file| file.path != Path::new(RECEIVER_FILE));
@@ -64,9 +64,9 @@ pub(super) fn receiving(config: &Config, major: u32, conninfo: &str) -> Start {
     start
 }
 
-/// The file that says whom to receive from; nobody when `conninfo` is empty.
+/// The file that sets the upstream. An empty `conninfo` detaches.
 pub(super) fn receive_from(conninfo: &str) -> FileContent {
-    // The server's reader takes two backslashes for one.
+    // The configuration parser unescapes backslashes.
     let line = setting("primary_conninfo", conninfo).replace('\\', "\\\\");
     file(RECEIVER_FILE, line + "\n")
 }
@@ -78,31 +78,30 @@ pub(super) fn first_primary(config: &Config, major: u32) -> Start {
     start
 }
 
-/// The start that only ends a recovery: nothing of the user's runs in it, no worker of an extension or a subscription.
-pub(super) fn recovery_only(config: &Config, major: u32, least: &BTreeMap<String, u64>) -> Start {
+/// A start that only completes recovery. It runs no user code: no extension or subscription workers.
+pub(super) fn recovery_only(config: &Config, major: u32, minimums: &BTreeMap<String, u64>) -> Start {
     let mut start = first_primary(config, major);
-    // Prepared transactions that it replays need their room.
-    raise(&mut start, least);
-    let quiet = ["max_worker_processes=0", "autovacuum=off"];
-    start.args.extend(quiet.into_iter().flat_map(|setting| ["-c".to_owned(), setting.to_owned()]));
-    start.mend = Some(Mend::Wal);
+    // Replayed prepared transactions need enough `max_prepared_transactions`.
+    raise(&mut start, minimums);
+    let no_workers = ["max_worker_processes=0", "autovacuum=off"];
+    start.args.extend(no_workers.into_iter().flat_map(|setting| ["-c".to_owned(), setting.to_owned()]));
+    start.mend = Some(StartRepair::Wal);
     start
 }
 
-/// The file that the server begins with.
 pub(super) fn main_file(config: &Config) -> std::path::PathBuf {
     config.data_dir.join(MAIN_FILE)
 }
 
-/// What the user may have otherwise, there or in the server settings.
+/// Defaults that users may override in `postgresql.conf` or in the server settings.
 const DEFAULTS: &[&str] = &[
     "max_connections = 100",
-    // Whatever the size of a segment.
+    // Independent of the segment size.
     "min_wal_size = 80MB",
     "max_wal_size = 1GB",
     "wal_keep_size = 1GB",
     "hot_standby_feedback = on",
-    // After a crash or a rewind: once for each volume, and not for each file.
+    // After a crash or a rewind, sync once per volume instead of once per file.
     "recovery_init_sync_method = syncfs",
     "max_standby_streaming_delay = 5s",
     // An idle session must survive 30 s without a network.
@@ -112,97 +111,97 @@ const DEFAULTS: &[&str] = &[
     "tcp_keepalives_count = 10",
 ];
 
-/// Read after the users' settings; the last one's values come with an order.
-const LAST: [&str; 3] = ["synchronous_standby_names = ''", "wal_receiver_timeout = '60s'", "primary_conninfo = ''"];
+/// Read after the user's settings. The agent sets the actual values at run time.
+const OVERRIDES: [&str; 3] = ["synchronous_standby_names = ''", "wal_receiver_timeout = '60s'", "primary_conninfo = ''"];
 
-/// What stands in it, beside the `users` own settings.
-pub(super) fn main_lines(users: impl IntoIterator<Item = String>) -> Vec<String> {
-    let ours = |lines: &[&str]| lines.iter().map(|line| (*line).to_owned()).collect::<Vec<_>>();
+/// The lines of the main configuration file, around `user_lines`.
+pub(super) fn main_lines(user_lines: impl IntoIterator<Item = String>) -> Vec<String> {
+    let to_lines = |lines: &[&str]| lines.iter().map(|line| (*line).to_owned()).collect::<Vec<_>>();
     let include = format!("include '{RECEIVER_FILE}'");
     let tls = format!("include_if_exists '{TLS_FILE}'");
-    ours(DEFAULTS).into_iter().chain([tls]).chain(users).chain(ours(&LAST)).chain([include]).collect()
+    to_lines(DEFAULTS).into_iter().chain([tls]).chain(user_lines).chain(to_lines(&OVERRIDES)).chain([include]).collect()
 }
 
-/// The whole of it, with the users' own file.
+/// The main configuration file, which includes the user's `postgresql.conf`.
 pub(super) fn main_text() -> FileContent {
     file(MAIN_FILE, main_lines(["include_if_exists 'postgresql.conf'".to_owned()]).join("\n") + "\n")
 }
 
-/// The `postgresql.conf` of a new database without what initdb has guessed, which would pass for the user's wish. It counts the WAL in
-/// segments: with our small ones a busy server would make four times as many checkpoints.
-pub(super) fn without_guesses(text: &str) -> FileContent {
-    // The last one is on the command line, and each reload would call it an error.
-    let is_guess = |line: &str| ["min_wal_size", "max_wal_size", "shared_buffers"].iter().any(|name| line.starts_with(name));
-    file("postgresql.conf", text.lines().flat_map(|line| [if is_guess(line) { "#" } else { "" }, line, "\n"]).collect())
+/// Comments out the sizes that `initdb` wrote to `postgresql.conf`, which would be mistaken for the user's choice. `initdb` sizes
+/// the WAL in segments, so with Regent's small ones a busy server would checkpoint four times as often.
+pub(super) fn without_initdb_sizes(text: &str) -> FileContent {
+    // `shared_buffers` is on the command line, and each reload would report the file's value as an error.
+    let is_size = |line: &str| ["min_wal_size", "max_wal_size", "shared_buffers"].iter().any(|name| line.starts_with(name));
+    file("postgresql.conf", text.lines().flat_map(|line| [if is_size(line) { "#" } else { "" }, line, "\n"]).collect())
 }
 
-/// Starts without the user's own file, which the server could not read.
-pub(super) fn leave_out_users(start: &mut Start) {
+/// Starts without the user's `postgresql.conf`, which the server could not read.
+pub(super) fn skip_user_config(start: &mut Start) {
     start.files.retain(|file| file.path != Path::new(MAIN_FILE));
-    // What `initdb` wrote there for this machine; this kind works on every one.
+    // Replaces the machine-specific value that `initdb` wrote there. `mmap` works everywhere.
     let memory = "dynamic_shared_memory_type = mmap".to_owned();
     start.files.push(file(MAIN_FILE, main_lines([memory, "regent.settings_ignored = on".to_owned()]).join("\n") + "\n"));
 }
 
-/// Whether the server ended because of an error in its settings files.
-pub(super) fn misread(last_words: &str) -> bool {
-    last_words.lines().any(|line| line.contains("FATAL:  configuration file ") && line.ends_with(" contains errors"))
+/// Whether the server exited because of an error in its configuration files.
+pub(super) fn is_config_error(log_tail: &str) -> bool {
+    log_tail.lines().any(|line| line.contains("FATAL:  configuration file ") && line.ends_with(" contains errors"))
 }
 
-/// The file that says whom to receive from, for the server.
+/// The path of the file that sets the upstream.
 pub(super) fn receiver_file(config: &Config) -> std::path::PathBuf {
     config.data_dir.join(RECEIVER_FILE)
 }
 
-/// The password file for `primary_conninfo`, for the server.
+/// The path of the password file for `primary_conninfo`.
 pub(super) fn pass_file(config: &Config) -> std::path::PathBuf {
     config.data_dir.join(PASS_FILE)
 }
 
-/// A line of a settings file; its backslashes are still to be doubled.
+/// A configuration file line. Backslashes are not yet escaped.
 pub(super) fn setting(name: &str, value: &str) -> String {
     format!("{name} = '{}'", value.replace('\'', "''"))
 }
 
-/// A line of a password file that fits every host.
+/// A password file line that matches every host.
 pub(super) fn pass_line(account: &str, password: &Secret) -> String {
     format!("*:*:*:{account}:{}\n", password.reveal().replace('\\', "\\\\").replace(':', "\\:"))
 }
 
-/// A standby must have them as large as its primary. Clients' own texts are among a server's last words: they set nothing else.
+/// A standby needs at least its primary's value for these. No others are raised, because clients can inject text into the log.
 const AS_ON_PRIMARY: [&str; 5] =
     ["max_connections", "max_worker_processes", "max_wal_senders", "max_prepared_transactions", "max_locks_per_transaction"];
 
-/// The settings for whose sake a standby did not start, each with the least that it must have.
-pub(super) fn too_low(last_words: &str) -> Vec<(String, u64)> {
-    let one = |line: &str| {
-        let (setting, least) = line.split_once(" is a lower setting than on the primary server, where its value was ")?;
+/// The parameters that kept a standby from starting, each with its required minimum.
+pub(super) fn too_low(log_tail: &str) -> Vec<(String, u64)> {
+    let parse_line = |line: &str| {
+        let (setting, minimums) = line.split_once(" is a lower setting than on the primary server, where its value was ")?;
         let name = setting.split(" = ").next()?.rsplit(' ').next().filter(|name| AS_ON_PRIMARY.contains(name))?;
-        Some((name.to_owned(), least.trim_end().trim_end_matches('.').parse().ok()?))
+        Some((name.to_owned(), minimums.trim_end().trim_end_matches('.').parse().ok()?))
     };
-    last_words.lines().filter_map(one).collect()
+    log_tail.lines().filter_map(parse_line).collect()
 }
 
-/// Gives settings the `least` that [`too_low`] found.
-pub(super) fn raise(start: &mut Start, least: &BTreeMap<String, u64>) {
-    start.args.extend(least.iter().flat_map(|(name, value)| ["-c".to_owned(), format!("{name}={value}")]));
+/// Applies the minimum values that [`too_low`] found.
+pub(super) fn raise(start: &mut Start, minimums: &BTreeMap<String, u64>) {
+    start.args.extend(minimums.iter().flat_map(|(name, value)| ["-c".to_owned(), format!("{name}={value}")]));
 }
 
 fn common(config: &Config, listen: &str, major: u32) -> Start {
     let socket = config.run_dir.join(format!(".s.PGSQL.{}", config.port));
     let lock = config.run_dir.join(format!(".s.PGSQL.{}.lock", config.port));
-    let clients = if config.client_rules.is_some() { Clients::Nobody } else { Clients::ByPassword };
+    let clients = if config.client_rules.is_some() { Clients::Denied } else { Clients::ByPassword };
     let mut files = vec![
-        hba::rules(config.wire.demands() == Some(true), clients),
-        hba::shut(),
-        hba::closed(),
+        hba::rules(config.wire.requires_tls() == Some(true), clients),
+        hba::closed_gate(),
+        hba::closed_clients(),
         main_text(),
         file(RECEIVER_FILE, String::new()),
         file("postgresql.auto.conf", "# Emptied by regent at every start; use its server settings instead.\n".to_owned()),
         file(PASS_FILE, pass_line(&replication_account(config.member), &config.replication_password)),
     ];
     if config.wire.certificate().is_none() {
-        // What a copy says of the certificate of its donor's.
+        // A clone's file would still refer to its donor's certificate.
         files.push(file(TLS_FILE, String::new()));
     }
     files.extend(config.wire.start_files(EngineKind::Postgres));
@@ -210,7 +209,7 @@ fn common(config: &Config, listen: &str, major: u32) -> Start {
         args: arguments(config, listen, major),
         env: vec![("LC_ALL".to_owned(), "C.UTF-8".to_owned())],
         files,
-        // The supervisor has verified that no server runs: what is left is stale, and its pid may be somebody else's now.
+        // The supervisor has verified that no server runs. So these files are stale, and their PID may have been reused.
         remove: vec!["postmaster.pid".into(), "recovery.signal".into(), super::logical::PASS_FILE.into(), socket, lock],
         foreign: foreign_files(EngineKind::Postgres),
         ..Start::default()
@@ -234,32 +233,32 @@ fn listen_addresses(listen: &str) -> String {
 fn arguments(config: &Config, listen: &str, major: u32) -> Vec<String> {
     let mut settings: Vec<(&str, String)> = Vec::new();
     let mut set = |name: &'static str, value: &str| settings.push((name, value.to_owned()));
-    // What the user may have otherwise, though not by a file that came with the data; a later `-c` of the same name wins.
+    // Users may override these in the server settings, as a later `-c` wins. An inherited configuration file cannot.
     set("shared_buffers", &format!("{}MB", config.cache_mb.max(1)));
-    // The agent watches what the slots of copies keep.
+    // The agent itself limits the WAL that clone slots retain.
     set("max_slot_wal_keep_size", "-1");
-    // No archive is read, so none is cleaned: a file that came with the data may name one that others need.
+    // No archive is read, so none is cleaned. An inherited file may name an archive that others need.
     set("archive_cleanup_command", "");
     set("log_min_messages", "warning");
     if major >= 17 {
-        // Of logical slots, which this WAL level has none of; some releases end at once with it.
+        // This `wal_level` has no logical slots, and some releases exit immediately if slot sync is on.
         set("sync_replication_slots", "off");
     }
     if major >= 18 {
-        // A copy that replays for long needs its slot all the time.
+        // A clone needs its slot throughout a long replay.
         set("idle_replication_slot_timeout", "0");
     }
-    settings.extend(config.server_settings.iter().map(|(name, value)| (name.as_str(), heard(name, value))));
-    settings.extend(owned::settings(config, listen, major));
+    settings.extend(config.server_settings.iter().map(|(name, value)| (name.as_str(), clamp_log_level(name, value))));
+    settings.extend(managed::settings(config, listen, major));
     let mut args = vec!["-D".to_owned(), config.data_dir.display().to_string()];
     args.extend(settings.into_iter().flat_map(|(name, value)| ["-c".to_owned(), format!("{name}={value}")]));
     args
 }
 
-/// A server that says no more than `FATAL` does not say what it waits for, and a start could not be helped.
-fn heard(name: &str, value: &str) -> String {
-    let mute = matches!(value.trim().to_ascii_lowercase().as_str(), "fatal" | "panic");
-    let value = if mute && plain_name(name) == "log_min_messages" { "log" } else { value };
+/// Keeps `log_min_messages` at `log` or more verbose. Otherwise the agent could not see what a starting server waits for.
+fn clamp_log_level(name: &str, value: &str) -> String {
+    let is_too_quiet = matches!(value.trim().to_ascii_lowercase().as_str(), "fatal" | "panic");
+    let value = if is_too_quiet && canonical_name(name) == "log_min_messages" { "log" } else { value };
     value.to_owned()
 }
 
@@ -271,10 +270,10 @@ mod tests {
     use crate::config::tests::config;
 
     #[test]
-    fn only_what_is_refused_by_name_wins_over_the_users_settings() {
+    fn only_managed_parameters_override_user_settings() {
         let args = standby(&config(&[("work_mem", "8MB")]), 17).args;
-        let users = args.iter().position(|arg| arg == "work_mem=8MB").expect("the user's");
-        for arg in args[users + 1..].iter().filter(|arg| *arg != "-c") {
+        let user_arg = args.iter().position(|arg| arg == "work_mem=8MB").expect("the user's");
+        for arg in args[user_arg + 1..].iter().filter(|arg| *arg != "-c") {
             let name = arg.split('=').next().unwrap_or_default();
             assert!(server_settings::check(EngineKind::Postgres, name).is_err(), "{name} is overridden and not refused");
         }
@@ -285,40 +284,40 @@ mod tests {
         let start = standby(&config(&[]), 17);
         let text = |name: &str| start.files.iter().find(|f| f.path == Path::new(name)).map(|f| f.text.clone());
         assert_eq!(text("standby.signal").as_deref(), Some(""));
-        assert_eq!(start.mend, Some(Mend::Wal));
+        assert_eq!(start.mend, Some(StartRepair::Wal));
         assert_eq!(text(hba::CLIENTS_FILE).as_deref(), Some("regent-closed\n"));
         assert!(text("postgresql.auto.conf").is_some_and(|auto| auto.lines().all(|line| line.starts_with('#'))));
         assert!(start.args.iter().all(|arg| !arg.contains("primary_conninfo")), "else ALTER SYSTEM could not change it");
     }
 
     #[test]
-    fn a_setting_that_a_standby_must_have_is_read_from_its_last_words() {
-        let words = "FATAL:  recovery aborted because of insufficient parameter settings\n\
+    fn required_minimum_is_parsed_from_the_log() {
+        let log_tail = "FATAL:  recovery aborted because of insufficient parameter settings\n\
              DETAIL:  max_connections = 50 is a lower setting than on the primary server, where its value was 100.\n\
              HINT:  You can restart the server after making the necessary configuration changes.\n";
-        assert_eq!(too_low(words), [("max_connections".to_owned(), 100)]);
+        assert_eq!(too_low(log_tail), [("max_connections".to_owned(), 100)]);
         assert_eq!(too_low("FATAL:  the database system is starting up\n"), []);
-        let clients = "STATEMENT:  fsync = 1 is a lower setting than on the primary server, where its value was 0.\n";
-        assert_eq!(too_low(clients), []);
+        let injected = "STATEMENT:  fsync = 1 is a lower setting than on the primary server, where its value was 0.\n";
+        assert_eq!(too_low(injected), []);
     }
 
     #[test]
-    fn a_recovery_that_is_only_ended_has_the_least_settings_too_and_no_workers() {
-        let least = [("max_prepared_transactions", 50), ("max_worker_processes", 8)];
-        let least = least.map(|(name, value)| (name.to_owned(), value)).into();
-        let args = recovery_only(&config(&[("max_prepared_transactions", "0")]), 17, &least).args;
-        let counts = |name: &str| args.iter().rfind(|arg| arg.starts_with(name)).cloned();
-        assert_eq!(counts("max_prepared_transactions").as_deref(), Some("max_prepared_transactions=50"));
-        assert_eq!(counts("max_worker_processes").as_deref(), Some("max_worker_processes=0"));
+    fn recovery_only_start_has_minimum_settings_and_no_workers() {
+        let minimums = [("max_prepared_transactions", 50), ("max_worker_processes", 8)];
+        let minimums = minimums.map(|(name, value)| (name.to_owned(), value)).into();
+        let args = recovery_only(&config(&[("max_prepared_transactions", "0")]), 17, &minimums).args;
+        let effective = |name: &str| args.iter().rfind(|arg| arg.starts_with(name)).cloned();
+        assert_eq!(effective("max_prepared_transactions").as_deref(), Some("max_prepared_transactions=50"));
+        assert_eq!(effective("max_worker_processes").as_deref(), Some("max_worker_processes=0"));
     }
 
     #[test]
-    fn no_server_is_kept_from_saying_why_it_does_not_start() {
+    fn log_level_cannot_hide_startup_messages() {
         assert_eq!(
-            ["fatal", " PANIC", "error", "log"].map(|level| heard("log_min_messages", level)),
+            ["fatal", " PANIC", "error", "log"].map(|level| clamp_log_level("log_min_messages", level)),
             ["log", "log", "error", "log"]
         );
-        assert_eq!(heard("log_statement", "panic"), "panic");
+        assert_eq!(clamp_log_level("log_statement", "panic"), "panic");
     }
 
     #[test]

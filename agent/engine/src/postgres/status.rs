@@ -6,42 +6,40 @@ use regent_core::Position;
 use regent_core::position::Lsn;
 use tokio::time::Instant;
 
+use super::diagnosis::Diagnosis;
 use super::drain::IS_CLIENT;
-use super::inquiry::Verdict;
 use super::session::{Call, Row};
 use super::wal::{self, Progress};
-use super::{Memory, Postgres, hba, receiver};
+use super::{Postgres, RunState, hba, receiver};
 use crate::error::EngineError;
 use crate::types::{ReceiverStatus, Status};
 
-/// A receiver that does not stream for this long although it is told where: the primary is asked why.
-const ASK_AFTER: Duration = Duration::from_secs(2);
+/// If a configured receiver does not stream for this long, the primary is queried for the cause.
+const DIAGNOSE_AFTER: Duration = Duration::from_secs(2);
 
-/// A receiver that is seen to stream for this long, at every look, does. One that is sent away by a primary with another
-/// history begins anew every `wal_retrieve_retry_interval`, and streams for a moment each time.
-const STEADY: Duration = Duration::from_secs(1);
+/// A receiver counts as streaming once every poll has seen it stream for this long. One that a diverged primary rejects restarts
+/// every `wal_retrieve_retry_interval`, and streams briefly each time.
+const STABLE_AFTER: Duration = Duration::from_secs(1);
 
-/// A standby pauses its replay by itself when a setting that it must have as large as its primary is lower. Resumed, it ends, and
-/// its next start has what it needs ([`super::settings::too_low`]). That is left to people: all replicas may be in the same trap, and
-/// commits would wait for them.
+/// A standby pauses replay if certain parameters are lower than its primary's. When resumed it exits, and its next start raises
+/// them ([`super::settings::too_low`]). That is left to the operator, because all replicas may be affected and commits would wait
+/// for them.
 const PAUSED: &str = "WAL replay is paused, manually or because max_connections or a similar setting is lower than the \
      primary's: restart this server, one replica at a time";
-
-// === impl Postgres ===
 
 impl Postgres {
     pub(super) async fn status_now(&self, call: Call) -> Result<Status, EngineError> {
         let mut session = self.status.lock(call).await?;
-        let rows = session.often(&status_sql()).await?;
+        let rows = session.rows_prepared(&status_sql()).await?;
         let row = session.first(rows)?;
-        let progress = Progress::read(&row);
+        let progress = Progress::from_row(&row);
         let position = wal::reported(&mut session, &progress).await?;
         drop(session);
-        self.memory().remember(&position);
-        self.memory().archive_is_off = row.text("archive_mode") == "off";
+        self.state().cache_timeline(&position);
+        self.state().archive_is_off = row.text("archive_mode") == "off";
         let receiver = (progress.in_recovery && !progress.conninfo.is_empty()).then(|| self.receiver_status(&row));
         if receiver.as_ref().is_some_and(|receiver| !receiver.diverged) {
-            self.inquire_if_due(&position, ASK_AFTER);
+            self.diagnose_if_due(&position, DIAGNOSE_AFTER);
         }
         Ok(Status {
             writable: !progress.in_recovery,
@@ -68,40 +66,40 @@ impl Postgres {
         let rows = self.status.lock(call).await?.rows(&sql).await?;
         Ok(rows
             .iter()
-            .filter(|row| wal::is_held_up(row.text("startup_wait")))
+            .filter(|row| wal::is_replay_blocked(row.text("startup_wait")))
             .map(|row| row.text("session").to_owned())
             .collect())
     }
 
     fn receiver_status(&self, row: &Row) -> ReceiverStatus {
-        let streams = row.text("receiver_status") == "streaming";
-        let mut memory = self.memory();
-        memory.steady = streams.then(|| memory.steady.unwrap_or_else(Instant::now));
-        if memory.steady.is_some_and(|since| since.elapsed() >= STEADY) {
-            memory.streamed = Some(Instant::now());
-            memory.verdict = None;
-            memory.diverged = None;
+        let is_streaming = row.text("receiver_status") == "streaming";
+        let mut state = self.state();
+        state.streaming_since = is_streaming.then(|| state.streaming_since.unwrap_or_else(Instant::now));
+        if state.streaming_since.is_some_and(|since| since.elapsed() >= STABLE_AFTER) {
+            state.last_streamed = Some(Instant::now());
+            state.diagnosis = None;
+            state.diverged = None;
         }
-        let silent = memory.streamed.get_or_insert_with(Instant::now).elapsed().as_millis();
-        let verdict = memory.verdict.clone();
-        let diverged = memory.diverged.clone().or_else(|| match &verdict {
-            Some(Verdict::Diverged(why) | Verdict::Recycled(why)) => Some(why.clone()),
+        let idle_ms = state.last_streamed.get_or_insert_with(Instant::now).elapsed().as_millis();
+        let diagnosis = state.diagnosis.clone();
+        let diverged = state.diverged.clone().or_else(|| match &diagnosis {
+            Some(Diagnosis::Diverged(reason) | Diagnosis::Recycled(reason)) => Some(reason.clone()),
             _ => None,
         });
-        let paused = memory.stays_paused(row.text("startup_wait") == "RecoveryPause").then(|| PAUSED.to_owned());
-        let error = diverged.clone().or_else(|| verdict.map(Verdict::words)).or(paused).unwrap_or_default();
-        let connected = streams && diverged.is_none();
+        let paused = state.stays_paused(row.text("startup_wait") == "RecoveryPause").then(|| PAUSED.to_owned());
+        let error = diverged.clone().or_else(|| diagnosis.map(Diagnosis::message)).or(paused).unwrap_or_default();
+        let connected = is_streaming && diverged.is_none();
         let name = row.text("conninfo").split_ascii_whitespace().find_map(|word| word.strip_prefix("application_name="));
         ReceiverStatus {
             connected,
             stopped: false,
             acknowledges: name.and_then(receiver::member_of).is_some_and(|(_, acknowledges)| acknowledges),
-            // It acknowledges what comes as it comes: a commit waits for the end only.
+            // PostgreSQL acknowledges WAL as it arrives, so a commit waits only for the last part.
             receives: false,
             silent_ms: row
                 .parse::<f64>("silent_ms")
                 .filter(|_| connected)
-                .map_or_else(|| to_u64(silent), |ms| ms.max(0.0) as u64),
+                .map_or_else(|| to_u64(idle_ms), |ms| ms.max(0.0) as u64),
             lag_ms: row.parse::<f64>("lag_ms").map_or(0, |ms| ms.max(0.0) as u64),
             unapplied: None,
             unapplied_bytes: Some(unreplayed_bytes(row)),
@@ -111,18 +109,16 @@ impl Postgres {
     }
 }
 
-// === impl Memory ===
-
-impl Memory {
-    /// Notes whether the replay is paused now, and tells whether it is for longer than by an order of ours.
+impl RunState {
+    /// Records whether replay is paused. Returns true if the pause is longer than those that the agent causes.
     fn stays_paused(&mut self, paused: bool) -> bool {
-        self.paused = paused.then(|| self.paused.unwrap_or_else(Instant::now));
-        self.paused.is_some_and(|since| since.elapsed() >= STEADY)
+        self.paused_since = paused.then(|| self.paused_since.unwrap_or_else(Instant::now));
+        self.paused_since.is_some_and(|since| since.elapsed() >= STABLE_AFTER)
     }
 }
 
 fn unreplayed_bytes(row: &Row) -> u64 {
-    // A replay that waits for WAL has only the beginning of a record left.
+    // If replay waits for WAL, only an incomplete record is left.
     if row.text("startup_wait") == "RecoveryWalStream" {
         return 0;
     }
@@ -155,12 +151,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replay_that_an_order_pauses_for_a_moment_is_not_told_of() {
-        let mut memory = Memory::default();
-        assert!(!memory.stays_paused(true));
-        memory.paused = Instant::now().checked_sub(STEADY);
-        assert!(memory.stays_paused(true));
-        assert!(!memory.stays_paused(false));
-        assert!(!memory.stays_paused(true), "another pause");
+    fn brief_replay_pause_is_not_reported() {
+        let mut state = RunState::default();
+        assert!(!state.stays_paused(true));
+        state.paused_since = Instant::now().checked_sub(STABLE_AFTER);
+        assert!(state.stays_paused(true));
+        assert!(!state.stays_paused(false));
+        assert!(!state.stays_paused(true), "another pause");
     }
 }

@@ -1,15 +1,15 @@
 //! Sets the synchronous replication rule, and proves that commits wait for it.
 //!
-//! `SHOW` and `sync_state` tell what the asking backend believes. A commit waits only if the *checkpointer* has published
-//! that names are set, and it is released by *walsenders*, each by the rule that it last read. So:
+//! `SHOW` and `sync_state` reflect only the querying backend's view. A commit waits only if the *checkpointer* has published that
+//! names are set. It is released by *walsenders*, each using the rule that it last read. So:
 //!
 //! ```text
-//!   set:    ALTER SYSTEM, reload ─► barrier ─► old walsenders ended, seen gone ─► every walsender has the new rule
-//!   prove:  a marker commit is seen waiting for replicas ─► the checkpointer has it
-//!   hold:   the marker returned, and k of the named replicas have flushed it ─► the floor is its LSN
+//!   set:      ALTER SYSTEM, reload ─► barrier ─► old walsenders terminated and gone ─► every walsender has the new rule
+//!   prove:    a marker commit is seen waiting for replicas ─► the checkpointer has the rule
+//!   confirm:  the marker returns, and k named replicas have flushed it ─► its LSN is the minimum promotion position
 //! ```
 //!
-//! A rule that is set before a promotion needs no walsender to be ended: all of them are born after it.
+//! A rule that is set before a promotion needs no walsender to be terminated, because all of them start later.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -20,34 +20,32 @@ use tokio::time::Instant;
 
 use super::copy_slot::{COPY_SLOT, drop_slots};
 use super::receiver::member_of;
-use super::session::{Call, Lease, Row, literal};
+use super::session::{Call, Row, SessionGuard, literal};
 use super::{Postgres, settings, wal};
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
 use crate::types::{Attached, SyncRule};
 
-/// The setting.
-pub(super) const NAMES: &str = "synchronous_standby_names";
+pub(super) const PARAMETER: &str = "synchronous_standby_names";
 
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// A marker that nobody was seen to wait for is tried this often, then a checkpoint is the proof.
+/// After this many markers that were not seen waiting, a checkpoint serves as the proof.
 const MARKER_ATTEMPTS: u32 = 5;
 
-/// Longest proof by a checkpoint.
-const CHECKPOINT_LIMIT: &str = "600000";
+/// The `statement_timeout` of that checkpoint, in ms.
+const CHECKPOINT_TIMEOUT: &str = "600000";
 
-/// Writes the marker: a transaction of one message that no table sees. Returns the LSN after the message; its commit follows.
+/// Writes the marker: a transaction with one WAL message and no table change. Returns the LSN between the message and its commit.
 const MARKER: &str = "SELECT pg_logical_emit_message(true, 'regent', 'marker')::text AS lsn";
 
-/// Whom to end when a marker waits for nobody.
+/// Identifies the backend to terminate if the marker is never acknowledged.
 const OWN_PID: &str = "SELECT pg_backend_pid()::text AS pid";
 
 /// Streams of members that can acknowledge.
 const WALSENDERS: &str = "SELECT pid FROM pg_stat_replication WHERE application_name ~ '^regent_m[0-9]+(_async)?$'";
 
-/// The rule as the setting's value: empty when nobody is waited for.
+/// The rule as a value of `synchronous_standby_names`. Empty if no acknowledgement is required.
 pub(super) fn names(rule: &SyncRule) -> String {
     if rule.required_acks == 0 {
         return String::new();
@@ -56,123 +54,121 @@ pub(super) fn names(rule: &SyncRule) -> String {
     format!("ANY {} ({})", rule.required_acks, names.join(", "))
 }
 
-/// The number of acknowledgements and the names of a rule of ours.
+/// Parses a value that [`names`] produced into the acknowledgement count and the standby names.
 pub(super) fn parse(names: &str) -> Option<(usize, Vec<String>)> {
     let (count, list) = names.strip_prefix("ANY ")?.strip_suffix(')')?.split_once(" (")?;
     Some((count.parse().ok()?, list.split(", ").map(|name| name.trim_matches('"').to_owned()).collect()))
 }
 
-/// Refuses a rule that nobody could ever fulfil.
+/// Refuses a rule that requires more acknowledgements than it has members.
 pub(super) fn check(call: &Call, rule: &SyncRule) -> Result<(), EngineError> {
-    let names = rule.others.len();
-    if rule.required_acks as usize > names {
+    let count = rule.others.len();
+    if rule.required_acks as usize > count {
         return Err(
-            call.error(Fault::Refused, format!("{} acknowledgements are required from {names} members", rule.required_acks))
+            call.error(Fault::Refused, format!("{} acknowledgements are required from {count} members", rule.required_acks))
         );
     }
     Ok(())
 }
 
-/// Writes the rule durably; it is in force after a reload. Returns whether it is new.
-pub(super) async fn write(session: &mut Lease<'_>, names: &str) -> Result<bool, EngineError> {
-    // The file is what counts: a reload may be under way.
+/// Writes the rule durably. It takes effect after a reload. Returns whether it changed.
+pub(super) async fn write(session: &mut SessionGuard<'_>, names: &str) -> Result<bool, EngineError> {
+    // Compare with the file, because a reload may be in progress.
     let sql =
-        format!("SELECT (SELECT setting FROM pg_file_settings WHERE name = '{NAMES}' ORDER BY seqno DESC LIMIT 1) AS value");
+        format!("SELECT (SELECT setting FROM pg_file_settings WHERE name = '{PARAMETER}' ORDER BY seqno DESC LIMIT 1) AS value");
     let is_new = session.row(&sql).await?.text("value") != names;
     if is_new {
-        session.run(&format!("ALTER SYSTEM SET {NAMES} = {}", literal(names))).await?;
+        session.run(&format!("ALTER SYSTEM SET {PARAMETER} = {}", literal(names))).await?;
     }
     Ok(is_new)
 }
 
-/// For [`drop_slots`]: the copies of all but these members.
-fn but_of(members: &[MemberId]) -> String {
+/// A condition for [`drop_slots`]: the clone slots of all members except these.
+fn slots_except(members: &[MemberId]) -> String {
     let slots: Vec<String> = members.iter().map(|member| format!("{}{COPY_SLOT}", replication_account(*member))).collect();
     format!("slot_name::text <> ALL ('{{{}}}'::text[])", slots.join(","))
 }
 
-async fn current(session: &mut Lease<'_>) -> Result<String, EngineError> {
+async fn current(session: &mut SessionGuard<'_>) -> Result<String, EngineError> {
     Ok(session.row("SELECT current_setting('synchronous_standby_names') AS names").await?.text("names").to_owned())
 }
-
-// === impl Postgres ===
 
 impl Postgres {
     pub(super) async fn set_rule_now(&self, rule: &SyncRule, call: Call) -> Result<(), EngineError> {
         check(&call, rule)?;
         let mut session = self.control.lock(call).await?;
-        let wanted = names(rule);
-        self.memory().wanted = Some(wanted.clone());
-        self.memory().changes.note_rule(rule);
-        let changed = write(&mut session, &wanted).await?;
-        // Only what this engine has seen through: an earlier call may have ended before the walsenders did.
-        if changed || self.memory().in_force.as_deref() != Some(wanted.as_str()) {
-            self.put_in_force(&mut session, wanted).await?;
+        let desired = names(rule);
+        self.state().desired_rule = Some(desired.clone());
+        self.state().cdc.set_rule(rule);
+        let changed = write(&mut session, &desired).await?;
+        // Trust only a change that this agent completed. An earlier call may have ended before the old walsenders exited.
+        if changed || self.state().active_rule.as_deref() != Some(desired.as_str()) {
+            self.activate_rule(&mut session, desired).await?;
         }
-        // Whoever was removed from the cluster before its copy streamed never comes for the WAL that is kept for it.
-        drop_slots(&mut session, &but_of(&rule.others)).await;
+        // A member that was removed before its clone streamed will never fetch the WAL retained for it.
+        drop_slots(&mut session, &slots_except(&rule.others)).await;
         Ok(())
     }
 
-    /// What was written becomes the rule of every session and every stream.
-    async fn put_in_force(&self, session: &mut Lease<'_>, wanted: String) -> Result<(), EngineError> {
-        self.memory().forget_rule();
+    /// Makes the written rule effective for every session and walsender.
+    async fn activate_rule(&self, session: &mut SessionGuard<'_>, desired: String) -> Result<(), EngineError> {
+        self.state().reset_rule();
         let old = session.rows(WALSENDERS).await?;
         self.reload(session).await?;
         self.control.target().barrier(&session.call()).await?;
-        if current(session).await? != wanted {
+        if current(session).await? != desired {
             let detail = "it does not load its settings: the server log names the invalid line";
             return Err(session.call().error(Fault::Server, detail));
         }
-        if wanted.is_empty() {
+        if desired.is_empty() {
             wait_until_released(session).await?;
         } else {
             end_walsenders(session, &old).await?;
         }
-        tracing::info!(rule = wanted, "the sync rule has changed");
-        self.memory().in_force = Some(wanted);
+        tracing::info!(rule = desired, "the sync rule has changed");
+        self.state().active_rule = Some(desired);
         Ok(())
     }
 
-    /// Whether `found` is another rule than was wanted last. True also while it is being changed.
-    pub(super) fn misses_rule(&self, found: &str) -> bool {
-        self.memory().wanted.as_deref().is_some_and(|wanted| wanted != found)
+    /// Whether `found` differs from the desired rule. Also true while the rule is being changed.
+    pub(super) fn rule_differs(&self, found: &str) -> bool {
+        self.state().desired_rule.as_deref().is_some_and(|desired| desired != found)
     }
 
-    /// Sets the rule again if somebody has taken it away (`ALTER SYSTEM RESET ALL`): commits would wait for nobody, and nobody
-    /// would know. `session` is the control connection, so nobody else changes the rule meanwhile.
-    pub(super) async fn keep_rule(&self, session: &mut Lease<'_>) -> Result<(), EngineError> {
-        let Some(wanted) = self.memory().wanted.clone() else { return Ok(()) };
+    /// Restores the rule if it was changed outside Regent (`ALTER SYSTEM RESET ALL`), which would silently make commits
+    /// asynchronous. `session` is the control connection, so no other call changes the rule meanwhile.
+    pub(super) async fn enforce_rule(&self, session: &mut SessionGuard<'_>) -> Result<(), EngineError> {
+        let Some(desired) = self.state().desired_rule.clone() else { return Ok(()) };
         let found = current(session).await?;
-        if found == wanted {
+        if found == desired {
             return Ok(());
         }
-        tracing::error!(found, wanted, "the synchronous replication settings were changed outside Regent: restoring them");
-        write(session, &wanted).await?;
-        self.put_in_force(session, wanted).await
+        tracing::error!(found, desired, "the synchronous replication settings were changed outside Regent: restoring them");
+        write(session, &desired).await?;
+        self.activate_rule(session, desired).await
     }
 
-    /// Before a promotion: nobody writes yet, so only streams that are older than the rule matter (there are none as a rule).
-    pub(super) async fn prepare_rule(&self, session: &mut Lease<'_>, wanted: &str) -> Result<(), EngineError> {
+    /// Runs before a promotion. There are no writes yet, so only walsenders older than the rule matter, and usually there are none.
+    pub(super) async fn prepare_rule(&self, session: &mut SessionGuard<'_>, desired: &str) -> Result<(), EngineError> {
         let call = session.call();
-        self.memory().wanted = Some(wanted.to_owned());
-        if current(session).await? != wanted {
-            self.memory().forget_rule();
-            session.run(&format!("ALTER SYSTEM SET {NAMES} = {}", literal(wanted))).await?;
+        self.state().desired_rule = Some(desired.to_owned());
+        if current(session).await? != desired {
+            self.state().reset_rule();
+            session.run(&format!("ALTER SYSTEM SET {PARAMETER} = {}", literal(desired))).await?;
             self.reload(session).await?;
             self.control.target().barrier(&call).await?;
         }
-        if self.memory().in_force.as_deref() != Some(wanted) {
+        if self.state().active_rule.as_deref() != Some(desired) {
             let old = session.rows(WALSENDERS).await?;
             end_walsenders(session, &old).await?;
-            self.memory().in_force = Some(wanted.to_owned());
+            self.state().active_rule = Some(desired.to_owned());
         }
         Ok(())
     }
 
     pub(super) async fn confirm_rule_now(&self, call: Call) -> Result<Position, EngineError> {
         let mut session = self.control.lock(call).await?;
-        self.keep_rule(&mut session).await?;
+        self.enforce_rule(&mut session).await?;
         let names = current(&mut session).await?;
         if let Some((acks, replicas)) = parse(&names) {
             self.prove(&mut session, &names).await?;
@@ -185,7 +181,7 @@ impl Postgres {
                     return Err(error);
                 }
             };
-            // The wait may have been cancelled by somebody, which looks like success: look at the replicas themselves.
+            // A cancelled wait looks like success, so check the replicas' flush positions.
             wait_until_flushed(&mut session, lsn, acks, &replicas).await?;
             return Ok(Position::Postgres(wal::on_primary(&mut session, lsn).await?));
         }
@@ -193,9 +189,9 @@ impl Postgres {
         Ok(Position::Postgres(wal::on_primary(&mut session, lsn).await?))
     }
 
-    /// Proves that a commit which begins from now on waits for `names`. Not empty.
-    pub(super) async fn prove(&self, session: &mut Lease<'_>, names: &str) -> Result<(), EngineError> {
-        if self.memory().proven.as_deref() == Some(names) {
+    /// Proves that every later commit waits for `names`, which must not be empty.
+    pub(super) async fn prove(&self, session: &mut SessionGuard<'_>, names: &str) -> Result<(), EngineError> {
+        if self.state().proven_rule.as_deref() == Some(names) {
             return Ok(());
         }
         let call = session.call();
@@ -207,35 +203,35 @@ impl Postgres {
             }
         }
         if !proven {
-            // Replicas acknowledge faster than we can look. The checkpointer takes its settings before it begins.
+            // Replicas acknowledge faster than the agent can poll. The checkpointer reloads its settings before a checkpoint.
             tracing::info!("proving by a checkpoint that commits wait for replicas");
-            let target = self.control.target().clone().with("statement_timeout", CHECKPOINT_LIMIT);
+            let target = self.control.target().clone().with("statement_timeout", CHECKPOINT_TIMEOUT);
             target.connect(call).await?.run("CHECKPOINT").await?;
         }
-        self.memory().proven = Some(names.to_owned());
+        self.state().proven_rule = Some(names.to_owned());
         Ok(())
     }
 
-    /// Commits a marker and tells whether it was seen to wait. Attached replicas may be too fast: with `detach` their streams
-    /// are ended first (they come back by themselves).
-    async fn marker_waits(&self, session: &mut Lease<'_>, detach: bool) -> Result<bool, EngineError> {
+    /// Commits a marker, and returns whether it was seen waiting. Attached replicas may be too fast, so `detach` first terminates
+    /// their streams. They reconnect by themselves.
+    async fn marker_waits(&self, session: &mut SessionGuard<'_>, detach: bool) -> Result<bool, EngineError> {
         let call = session.call();
         let mut marker = self.marker.lock(call).await?;
         let pid = marker.row(OWN_PID).await?.text("pid").to_owned();
         if detach {
             session.run(&format!("SELECT pg_terminate_backend(pid) FROM ({WALSENDERS}) w")).await?;
         }
-        let look = format!("SELECT wait_event FROM pg_stat_activity WHERE pid = {pid}");
+        let poll_sql = format!("SELECT wait_event FROM pg_stat_activity WHERE pid = {pid}");
         let outcome = {
             let mut commit = pin!(marker.row(MARKER));
             loop {
-                // A look that was begun is always finished: a connection with half an answer is lost.
-                let mut looking = pin!(session.rows(&look));
-                let (committed, seen) = tokio::select! {
-                    committed = &mut commit => (Some(committed), looking.await),
-                    seen = &mut looking => (None, seen),
+                // Always finish a started poll, because a connection with a half-read reply is unusable.
+                let mut poll = pin!(session.rows(&poll_sql));
+                let (committed, observed) = tokio::select! {
+                    committed = &mut commit => (Some(committed), poll.await),
+                    observed = &mut poll => (None, observed),
                 };
-                match (committed, seen) {
+                match (committed, observed) {
                     (Some(committed), _) => break committed.map(|_| false),
                     (None, Err(error)) => break Err(error),
                     (None, Ok(rows)) if rows.first().is_some_and(|row| row.text("wait_event") == "SyncRep") => break Ok(true),
@@ -243,12 +239,12 @@ impl Postgres {
                 }
                 tokio::select! {
                     committed = &mut commit => break committed.map(|_| false),
-                    over = call.pause(LOOK / 2, "a marker commit to wait") => if let Err(error) = over { break Err(error) },
+                    paused = call.pause(POLL_INTERVAL / 2, "a marker commit to wait") => if let Err(error) = paused { break Err(error) },
                 }
             }
         };
         if outcome != Ok(false) {
-            // It waits, perhaps for long, and its connection was given up.
+            // The marker may wait for a long time, and its connection was abandoned.
             session.run(&format!("SELECT pg_terminate_backend({pid})")).await?;
         }
         outcome
@@ -256,11 +252,11 @@ impl Postgres {
 
     async fn drop_marker(&self, pid: String) {
         let call = Call::new("end a marker", Duration::from_millis(500));
-        let ended = match self.control.target().connect(call).await {
+        let result = match self.control.target().connect(call).await {
             Ok(mut session) => session.run(&format!("SELECT pg_terminate_backend({pid})")).await,
             Err(error) => Err(error),
         };
-        if let Err(error) = ended {
+        if let Err(error) = result {
             tracing::debug!(%error, "a marker still waits for replicas");
         }
     }
@@ -273,27 +269,27 @@ impl Postgres {
              FROM (VALUES (1)) AS one LEFT JOIN (SELECT application_name, bool_or(state = 'streaming')::text AS streaming, \
              max(flush_lsn) FILTER (WHERE state = 'streaming')::text AS flushed FROM pg_stat_replication GROUP BY application_name) r ON true"
         );
-        let rows = session.often(&sql).await?;
-        self.note_major(&mut session);
+        let rows = session.rows_prepared(&sql).await?;
+        self.detect_major(&mut session);
         if rows.iter().any(|row| row.flag("copied")) {
-            self.forget_copies(&mut session).await;
+            self.prune_copy_slots(&mut session).await;
         }
         let mut attached: Vec<Attached> = Vec::new();
         let mut flushed = Vec::new();
         for row in &rows {
             let Some((member, acknowledges)) = member_of(row.text("application_name")) else { continue };
-            let counts = acknowledges && row.flag("by_slot");
-            flushed.extend(row.parse::<Lsn>("flushed").filter(|_| counts).map(|lsn| (member, lsn)));
+            let is_eligible = acknowledges && row.flag("by_slot");
+            flushed.extend(row.parse::<Lsn>("flushed").filter(|_| is_eligible).map(|lsn| (member, lsn)));
             let streaming = row.flag("streaming");
-            match attached.iter_mut().find(|known| known.member == member) {
-                Some(known) => {
-                    known.acknowledges |= acknowledges;
-                    known.streaming |= streaming;
+            match attached.iter_mut().find(|entry| entry.member == member) {
+                Some(entry) => {
+                    entry.acknowledges |= acknowledges;
+                    entry.streaming |= streaming;
                 }
                 None => attached.push(Attached { member, acknowledges, streaming, seeks: false }),
             }
         }
-        if let Err(error) = self.tend_slots(&mut session, &flushed).await {
+        if let Err(error) = self.maintain_slots(&mut session, &flushed).await {
             tracing::debug!(%error, "cannot update the members' replication slots");
         }
         attached.sort_by_key(|replica| replica.member);
@@ -303,22 +299,22 @@ impl Postgres {
     pub(super) async fn exclude_now(&self, member: MemberId, call: Call) -> Result<(), EngineError> {
         let account = replication_account(member);
         let mut session = self.control.lock(call).await?;
-        let known = session.rows(&format!("SELECT 1 FROM pg_roles WHERE rolname = {}", literal(&account))).await?;
-        if known.is_empty() {
+        let role = session.rows(&format!("SELECT 1 FROM pg_roles WHERE rolname = {}", literal(&account))).await?;
+        if role.is_empty() {
             return Ok(());
         }
         session.run(&format!("ALTER ROLE {account} NOLOGIN")).await?;
-        // Those that were forked before this line have passed, or will fail, the check of the role once they are seen.
+        // Backends forked before this point have either passed the role check by the time they are visible, or will fail it.
         self.control.target().barrier(&call).await?;
-        // Only what can acknowledge: a rewind or a copy that is under way would be worth nothing.
+        // Terminate only streams that can acknowledge, so that a running rewind or clone is not wasted.
         let streams = format!(
             "FROM pg_stat_activity WHERE usename = {} AND backend_type = 'walsender' AND application_name <> 'pg_basebackup'",
             literal(&account)
         );
-        let mut quiet = 0;
-        while quiet < 3 {
-            let left = session.rows(&format!("SELECT pg_terminate_backend(pid) {streams}")).await?;
-            quiet = if left.is_empty() { quiet + 1 } else { 0 };
+        let mut empty_polls = 0;
+        while empty_polls < 3 {
+            let remaining = session.rows(&format!("SELECT pg_terminate_backend(pid) {streams}")).await?;
+            empty_polls = if remaining.is_empty() { empty_polls + 1 } else { 0 };
             call.pause(Duration::from_millis(5), "the member's stream to end").await?;
         }
         tracing::info!(%member, "excluded: it cannot attach");
@@ -331,13 +327,13 @@ impl Postgres {
     }
 }
 
-/// Lets a member attach; a newcomer's account gets the password hash of ours, so that no password is in a statement.
-pub(super) fn include_sql(member: MemberId, like: MemberId) -> String {
-    let (account, like) = (replication_account(member), replication_account(like));
+/// SQL that lets a member attach. A new account copies the password hash of `template`, so that no statement contains a password.
+pub(super) fn include_sql(member: MemberId, template: MemberId) -> String {
+    let (account, template) = (replication_account(member), replication_account(template));
     format!(
         "DO $regent$ DECLARE hash text; BEGIN \
            IF EXISTS (SELECT FROM pg_roles WHERE rolname = '{account}') THEN ALTER ROLE {account} LOGIN; \
-           ELSE SELECT rolpassword INTO STRICT hash FROM pg_authid WHERE rolname = '{like}'; \
+           ELSE SELECT rolpassword INTO STRICT hash FROM pg_authid WHERE rolname = '{template}'; \
              EXECUTE format('CREATE ROLE {account} LOGIN REPLICATION IN ROLE {replicas} PASSWORD %L', hash); \
            END IF; END $regent$; GRANT CONNECT ON DATABASE postgres TO {replicas}; {quiet}",
         quiet = ignore_triggers(&account),
@@ -345,7 +341,7 @@ pub(super) fn include_sql(member: MemberId, like: MemberId) -> String {
     )
 }
 
-/// A login trigger of the user's (PostgreSQL 17) binds everybody, on a read-only replica too.
+/// SQL that exempts `account` from login triggers (PostgreSQL 17), which fire for every role, even on a read-only replica.
 pub(super) fn ignore_triggers(account: &str) -> String {
     format!(
         "DO $regent$ BEGIN IF current_setting('server_version_num')::int >= 170000 THEN \
@@ -353,39 +349,39 @@ pub(super) fn ignore_triggers(account: &str) -> String {
     )
 }
 
-async fn end_walsenders(session: &mut Lease<'_>, old: &[Row]) -> Result<(), EngineError> {
+async fn end_walsenders(session: &mut SessionGuard<'_>, old: &[Row]) -> Result<(), EngineError> {
     if old.is_empty() {
         return Ok(());
     }
     let list = old.iter().map(|row| row.text("pid")).collect::<Vec<_>>().join(", ");
     session.run(&format!("SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE pid IN ({list})")).await?;
-    let look = format!("SELECT 1 FROM pg_stat_activity WHERE backend_type = 'walsender' AND pid IN ({list})");
-    while !session.rows(&look).await?.is_empty() {
-        session.call().pause(LOOK, "streams with the old rule to end").await?;
+    let poll_sql = format!("SELECT 1 FROM pg_stat_activity WHERE backend_type = 'walsender' AND pid IN ({list})");
+    while !session.rows(&poll_sql).await?.is_empty() {
+        session.call().pause(POLL_INTERVAL, "streams with the old rule to end").await?;
     }
     Ok(())
 }
 
 /// Waits until no commit that began before this call waits any more.
-async fn wait_until_released(session: &mut Lease<'_>) -> Result<(), EngineError> {
+async fn wait_until_released(session: &mut SessionGuard<'_>) -> Result<(), EngineError> {
     while !session.rows("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'").await?.is_empty() {
-        session.call().pause(LOOK, "waiting commits to be released").await?;
+        session.call().pause(POLL_INTERVAL, "waiting commits to be released").await?;
     }
     Ok(())
 }
 
-async fn wait_until_flushed(session: &mut Lease<'_>, lsn: Lsn, acks: usize, names: &[String]) -> Result<(), EngineError> {
+async fn wait_until_flushed(session: &mut SessionGuard<'_>, lsn: Lsn, acks: usize, names: &[String]) -> Result<(), EngineError> {
     let list: Vec<String> = names.iter().map(|name| literal(name)).collect();
-    let look = format!(
+    let poll_sql = format!(
         "SELECT count(DISTINCT application_name)::text AS held FROM pg_stat_replication \
          WHERE application_name IN ({}) AND flush_lsn > '{lsn}'::pg_lsn",
         list.join(", ")
     );
-    let begun = Instant::now();
-    while session.row(&look).await?.parse::<usize>("held").unwrap_or(0) < acks {
-        session.call().pause(LOOK, "replicas to hold the marker").await?;
+    let started = Instant::now();
+    while session.row(&poll_sql).await?.parse::<usize>("held").unwrap_or(0) < acks {
+        session.call().pause(POLL_INTERVAL, "replicas to hold the marker").await?;
     }
-    tracing::debug!(waited = ?begun.elapsed(), %lsn, "the sync rule is in force");
+    tracing::debug!(waited = ?started.elapsed(), %lsn, "the sync rule is in force");
     Ok(())
 }
 
@@ -394,7 +390,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_survives_writing_and_reading() {
+    fn rule_round_trips() {
         let rule = SyncRule { required_acks: 2, others: vec![MemberId(1), MemberId(3)] };
         assert_eq!(names(&rule), r#"ANY 2 ("regent_m1", "regent_m3")"#);
         assert_eq!(parse(&names(&rule)), Some((2, vec!["regent_m1".to_owned(), "regent_m3".to_owned()])));
@@ -403,14 +399,14 @@ mod tests {
     }
 
     #[test]
-    fn only_copies_of_members_keep_their_slots() {
-        let kept = "slot_name::text <> ALL ('{regent_m2_copy,regent_m3_copy}'::text[])";
-        assert_eq!(but_of(&[MemberId(2), MemberId(3)]), kept);
-        assert_eq!(but_of(&[]), "slot_name::text <> ALL ('{}'::text[])");
+    fn only_current_members_keep_their_clone_slots() {
+        let expected = "slot_name::text <> ALL ('{regent_m2_copy,regent_m3_copy}'::text[])";
+        assert_eq!(slots_except(&[MemberId(2), MemberId(3)]), expected);
+        assert_eq!(slots_except(&[]), "slot_name::text <> ALL ('{}'::text[])");
     }
 
     #[test]
-    fn a_rule_that_nobody_can_fulfil_is_refused() {
+    fn unsatisfiable_rule_is_refused() {
         let call = Call::new("set the rule", Duration::from_secs(1));
         let rule = SyncRule { required_acks: 2, others: vec![MemberId(1)] };
         assert_eq!(check(&call, &rule).map_err(|e| e.fault), Err(Fault::Refused));

@@ -1,84 +1,87 @@
 //! Tablespaces outside the data directory. They have the same path on each machine, because the WAL names it. A clone's are
-//! staged next to the old ones, and swapped in together with the data directory ([`regent_supervisor::homes`]).
+//! staged next to the old ones, and swapped in together with the data directory ([`regent_supervisor::external_dirs`]).
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use regent_supervisor::homes;
-use regent_supervisor::protocol::{Ask, Done, Job};
+use regent_supervisor::external_dirs;
+use regent_supervisor::protocol::{Job, Rpc, RpcReply};
 
-use super::directory::ask;
-use super::session::{Call, Lease, Target};
+use super::directory::request;
+use super::session::{Call, SessionGuard, Target};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::temporary::COPIED_TABLESPACES;
 
-const PLACES: &str = "SELECT pg_tablespace_location(oid) AS place FROM pg_tablespace WHERE pg_tablespace_location(oid) LIKE '/%'";
+const LOCATIONS: &str =
+    "SELECT pg_tablespace_location(oid) AS place FROM pg_tablespace WHERE pg_tablespace_location(oid) LIKE '/%'";
 
-/// Where in its tablespaces the donor sees something that a copy brings, and since when.
-const COMING: &str = "\
+/// The donor's tablespaces that contain a clone's staging directory, with its change time.
+const STAGING_DIRS: &str = "\
     SELECT place, since FROM (SELECT pg_tablespace_location(oid) AS place, \
     (pg_stat_file(format('pg_tblspc/%s/.regent-new', oid), true)).change::text AS since FROM pg_tablespace) AS spaces \
     WHERE since IS NOT NULL";
 
-const ANSWER: Duration = Duration::from_secs(3);
-/// The donor's, on a new connection.
-const LOOK: Duration = Duration::from_secs(10);
-/// What an interrupted copy left is removed first.
-const PREPARE: Duration = Duration::from_secs(600);
+const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(3);
+/// Includes opening a new connection.
+const DONOR_TIMEOUT: Duration = Duration::from_secs(10);
+/// Includes removing the remains of an interrupted copy.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Where the donor's lie. Those within its data directory come with it.
-pub(super) async fn places(donor: &mut Lease<'_>, data_dir: &Path) -> Result<Vec<PathBuf>, EngineError> {
-    let rows = donor.rows(PLACES).await?;
-    Ok(rows.iter().map(|row| PathBuf::from(row.text("place"))).filter(|place| !place.starts_with(data_dir)).collect())
+/// The donor's tablespace locations, except those inside the data directory, which are copied with it.
+pub(super) async fn locations(donor: &mut SessionGuard<'_>, data_dir: &Path) -> Result<Vec<PathBuf>, EngineError> {
+    let rows = donor.rows(LOCATIONS).await?;
+    Ok(rows.iter().map(|row| PathBuf::from(row.text("place"))).filter(|location| !location.starts_with(data_dir)).collect())
 }
 
-/// Has the supervisor expect them; what `pg_basebackup` is told then.
+/// Has the supervisor create the staging directories. Returns the mapping arguments for `pg_basebackup`.
 ///
 /// # Errors
-/// [`Fault::Refused`]: one of them is the donor's own, on the same machine. The copy would take its place.
-pub(super) async fn expect(host: &dyn Host, donor: &Target, dirs: Vec<PathBuf>) -> Result<Vec<String>, EngineError> {
-    // With an older one a copy succeeds where these directories are empty.
-    if dirs.is_empty() || !is_known(host).await? {
+/// [`Fault::Refused`]: the donor is on the same machine and uses one of these directories, which the copy would replace.
+pub(super) async fn stage(host: &dyn Host, donor: &Target, dirs: Vec<PathBuf>) -> Result<Vec<String>, EngineError> {
+    // With an older supervisor, a copy succeeds if these directories are empty.
+    if dirs.is_empty() || !supports_staging(host).await? {
         return Ok(Vec::new());
     }
     let mappings = dirs.iter().map(|dir| mapping(dir)).collect();
-    // It may have something left from a copy of its own.
-    let before = coming(donor).await?;
-    ask(host, Ask::Run(Job::ExpectSpaces { dirs }), PREPARE).await?;
-    let Some((place, _)) = coming(donor).await?.into_iter().find(|seen| !before.contains(seen)) else { return Ok(mappings) };
-    ask(host, Ask::Run(Job::RemoveNew), PREPARE).await?;
+    // The donor may have staging directories left from its own clone.
+    let before = staging_dirs(donor).await?;
+    request(host, Rpc::Run(Job::ExpectSpaces { dirs }), PREPARE_TIMEOUT).await?;
+    let Some((location, _)) = staging_dirs(donor).await?.into_iter().find(|entry| !before.contains(entry)) else {
+        return Ok(mappings);
+    };
+    request(host, Rpc::Run(Job::RemoveNew), PREPARE_TIMEOUT).await?;
     let detail = format!(
-        "{place} is also the donor's tablespace: two members on one machine cannot share one. Nothing was changed; move \
+        "{location} is also the donor's tablespace: two members on one machine cannot share one. Nothing was changed; move \
          its contents (ALTER TABLE … SET TABLESPACE pg_default) and drop it, or give this member a machine of its own"
     );
     Err(EngineError::new("reclone", Fault::Refused, detail))
 }
 
-async fn coming(donor: &Target) -> Result<Vec<(String, String)>, EngineError> {
-    let mut session = donor.connect(Call::new("reclone", LOOK)).await?;
-    let rows = session.rows(COMING).await?;
+async fn staging_dirs(donor: &Target) -> Result<Vec<(String, String)>, EngineError> {
+    let mut session = donor.connect(Call::new("reclone", DONOR_TIMEOUT)).await?;
+    let rows = session.rows(STAGING_DIRS).await?;
     Ok(rows.iter().map(|row| (row.text("place").to_owned(), row.text("since").to_owned())).collect())
 }
 
-async fn is_known(host: &dyn Host) -> Result<bool, EngineError> {
-    let hello = ask(host, Ask::hello(), ANSWER).await?;
-    Ok(matches!(hello, Done::Hello(hello) if hello.expects_spaces))
+async fn supports_staging(host: &dyn Host) -> Result<bool, EngineError> {
+    let hello = request(host, Rpc::hello(), SUPERVISOR_TIMEOUT).await?;
+    Ok(matches!(hello, RpcReply::Hello(hello) if hello.expects_spaces))
 }
 
-/// What `pg_basebackup` is told so that the tablespaces land inside `copy`, each below its original path.
+/// The `pg_basebackup` arguments that place the tablespaces inside `copy`, each below its original path.
 pub(super) fn into_copy(dirs: &[PathBuf], copy: &Path) -> Vec<String> {
     dirs.iter().map(|dir| map(dir, &copy.join(COPIED_TABLESPACES).join(dir.strip_prefix("/").unwrap_or(dir)))).collect()
 }
 
 fn mapping(dir: &Path) -> String {
-    map(dir, &dir.join(homes::NEW))
+    map(dir, &dir.join(external_dirs::NEW))
 }
 
 fn map(dir: &Path, to: &Path) -> String {
-    // An equals sign ends the first name.
-    let written = |path: &Path| path.display().to_string().replace('=', "\\=");
-    format!("--tablespace-mapping={}={}", written(dir), written(to))
+    // An unescaped equals sign would end the first path.
+    let escape = |path: &Path| path.display().to_string().replace('=', "\\=");
+    format!("--tablespace-mapping={}={}", escape(dir), escape(to))
 }
 
 #[cfg(test)]
@@ -86,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_with_an_equals_sign_is_one_name() {
+    fn equals_sign_in_a_path_is_escaped() {
         assert_eq!(mapping(Path::new("/a=b")), "--tablespace-mapping=/a\\=b=/a\\=b/.regent-new");
     }
 }

@@ -7,21 +7,20 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use regent_core::Position;
-use regent_supervisor::protocol::{Ask, Done, Start};
+use regent_supervisor::protocol::{Rpc, RpcReply, Start};
 
 use super::directory::CopyPurpose;
-use super::session::{Call, Lease, identifier};
+use super::session::{Call, SessionGuard, identifier};
 use super::{Postgres, settings, wal};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
-use crate::temporary::{Handover, Replayed, TemporaryOps};
+use crate::temporary::{Handover, ReplayProgress, TemporaryOps};
 use crate::traits::*;
 use crate::types::{Donor, SyncRule};
 
-/// The supervisor answers within this.
-const ANSWER: Duration = Duration::from_secs(3);
+const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Every table whose pages are in the WAL, with the parts of large values, which lie in tables of their own.
+/// Every WAL-logged table, including TOAST tables.
 ///
 /// Planning a query would run the functions in a table's index expressions, so `scan` plans none on a user's table. `COPY` does
 /// not take a materialized view. `currtid2` reads one of its pages.
@@ -34,13 +33,13 @@ const TABLES: &str = "\
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, format('%I.%I', n.nspname, c.relname) name \
     WHERE c.relkind IN ('r', 'm', 't') AND c.relpersistence = 'p' AND c.relispopulated ORDER BY c.relpages DESC, c.oid";
 
-/// Each page is read, not an index in its place.
-const BY_PAGES: [&str; 3] = ["enable_indexscan", "enable_indexonlyscan", "enable_bitmapscan"];
+/// Disabled, so that every heap page is read instead of an index.
+const INDEX_SCANS: [&str; 3] = ["enable_indexscan", "enable_indexonlyscan", "enable_bitmapscan"];
 
-/// What [`TemporaryOps::try_out`] makes.
-const TRIAL: &str = "regent_trial";
+/// The schema that [`TemporaryOps::try_out`] creates.
+const TEST_SCHEMA: &str = "regent_trial";
 
-const INVALID: &str = "SELECT oid, datname FROM pg_database WHERE datconnlimit = -2";
+const INVALID_DATABASES: &str = "SELECT oid, datname FROM pg_database WHERE datconnlimit = -2";
 /// See [`TemporaryOps::hand_over`].
 const NOTES: &str = "\
     SELECT format('subscription %I is disabled. Once the original is gone: ALTER SUBSCRIPTION %1$I ENABLE', subname) AS note \
@@ -50,63 +49,63 @@ const NOTES: &str = "\
     UNION ALL SELECT format('%s is unlogged, so its contents are not restored', oid::regclass) FROM pg_class \
         WHERE relpersistence = 'u' AND relkind IN ('r', 'S')";
 const HAS_CRON: &str = "SELECT FROM pg_extension WHERE extname = 'pg_cron'";
-const CRON_RUNS: &str = "pg_cron runs its jobs once the server starts. --hold-events disables them";
+const CRON_WARNING: &str = "pg_cron runs its jobs once the server starts. --hold-events disables them";
 const HOLD_CRON: &str = "UPDATE cron.job SET active = false WHERE active \
     RETURNING format('pg_cron job %s is disabled. To release it: SELECT cron.alter_job(%1$s, active := true)', jobid) AS note";
 
-const STATE: &str = "SELECT pg_get_wal_replay_pause_state() AS pause";
+const PAUSE_STATE: &str = "SELECT pg_get_wal_replay_pause_state() AS pause";
 
 #[async_trait]
 impl TemporaryOps for Postgres {
     async fn copy(&self, host: &dyn Host, donor: &Donor) -> Result<(), EngineError> {
-        self.copy_now(host, donor, CopyPurpose::Private).await
+        self.copy_now(host, donor, CopyPurpose::Temporary).await
     }
 
     async fn read_all(&self, deadline: Duration) -> Result<u64, EngineError> {
         let call = Call::new("read all tables", deadline);
-        let mut read = 0;
+        let mut count = 0;
         for database in self.databases(call).await? {
             let mut target = self.status.target().clone().in_database(&database).with("statement_timeout", "0");
-            for setting in BY_PAGES {
+            for setting in INDEX_SCANS {
                 target = target.with(setting, "off");
             }
             let mut session = target.connect(call).await?;
             for table in session.rows(TABLES).await? {
                 let name = table.text("name");
                 match session.run(table.text("scan")).await {
-                    Ok(()) => read += 1,
-                    // A transaction that was open during the copy holds its lock here for good.
+                    Ok(()) => count += 1,
+                    // A transaction that was open during the copy holds its lock forever on this server.
                     Err(error) if error.fault == Fault::Refused => tracing::warn!(name, database, "A locked table is not read"),
                     Err(error) => return Err(error.about(format!("table {name} of database {database}"))),
                 }
             }
         }
-        Ok(read)
+        Ok(count)
     }
 
     async fn try_out(&self, deadline: Duration) -> Result<(), EngineError> {
         self.promote(&SyncRule::none(), deadline).await?;
         let mut session = self.control.lock(Call::new("test the copy", deadline)).await?;
         let sql = format!(
-            "DROP SCHEMA IF EXISTS {TRIAL} CASCADE; CREATE SCHEMA {TRIAL}; \
-             CREATE TABLE {TRIAL}.t AS SELECT n FROM generate_series(1, 1000) n; CHECKPOINT"
+            "DROP SCHEMA IF EXISTS {TEST_SCHEMA} CASCADE; CREATE SCHEMA {TEST_SCHEMA}; \
+             CREATE TABLE {TEST_SCHEMA}.t AS SELECT n FROM generate_series(1, 1000) n; CHECKPOINT"
         );
         session.run(&sql).await?;
-        let read = session.row(&format!("SELECT sum(n)::text AS sum FROM {TRIAL}.t")).await?;
-        if read.text("sum") != "500500" {
-            return Err(session.call().error(Fault::Server, format!("the test write was read back as {}", read.text("sum"))));
+        let row = session.row(&format!("SELECT sum(n)::text AS sum FROM {TEST_SCHEMA}.t")).await?;
+        if row.text("sum") != "500500" {
+            return Err(session.call().error(Fault::Server, format!("the test write was read back as {}", row.text("sum"))));
         }
-        session.run(&format!("DROP SCHEMA {TRIAL} CASCADE")).await
+        session.run(&format!("DROP SCHEMA {TEST_SCHEMA} CASCADE")).await
     }
 
-    fn replay(&self, mut start: Start, all: &Position) -> Start {
+    fn replay(&self, mut start: Start, end: &Position) -> Start {
         let mut set = |name: &str, value: &str| start.args.extend(["-c".to_owned(), format!("{name}={value}")]);
-        // A later one wins over those by which Regent keeps people's from counting.
-        if let Some(timeline) = all.timeline() {
-            // The newest is looked for number by number, and ends where one is missing.
+        // A later argument overrides the value that Regent normally forces.
+        if let Some(timeline) = end.timeline() {
+            // `latest` probes timeline IDs in order, and stops at the first missing one.
             set("recovery_target_timeline", &timeline.to_string());
         }
-        // Nobody reads here, and nobody outside hears of it.
+        // This server has no clients, and must not affect external systems.
         set("max_standby_streaming_delay", "0");
         set("max_standby_archive_delay", "0");
         set("max_logical_replication_workers", "0");
@@ -115,22 +114,22 @@ impl TemporaryOps for Postgres {
         start
     }
 
-    async fn replayed(&self, host: &dyn Host, deadline: Duration) -> Result<Replayed, EngineError> {
+    async fn replayed(&self, host: &dyn Host, deadline: Duration) -> Result<ReplayProgress, EngineError> {
         let call = Call::new("replay the WAL", deadline);
-        super::session::despite_replay(|| async {
+        super::session::retry_on_conflict(|| async {
             let mut session = self.status.lock(call).await?;
-            if session.row(STATE).await?.text("pause") == "paused" {
-                return Err(self.why_it_stands(host, &call).await);
+            if session.row(PAUSE_STATE).await?.text("pause") == "paused" {
+                return Err(self.pause_error(host, &call).await);
             }
             let progress = wal::progress(&mut session).await?;
-            let position = wal::held(&mut session, &progress).await?;
-            Ok(Replayed { position: Position::Postgres(position), is_over: progress.exhausted, work: 0 })
+            let position = wal::replayed(&mut session, &progress).await?;
+            Ok(ReplayProgress { position: Position::Postgres(position), is_over: progress.exhausted, work: 0 })
         })
         .await
     }
 
-    async fn finish(&self, host: &dyn Host, all: &Position, deadline: Duration) -> Result<(), EngineError> {
-        if let Some(timeline) = all.timeline() {
+    async fn finish(&self, host: &dyn Host, end: &Position, deadline: Duration) -> Result<(), EngineError> {
+        if let Some(timeline) = end.timeline() {
             self.pass_timelines(host, timeline + 1, deadline).await?;
         }
         self.promote(&SyncRule::none(), deadline).await?;
@@ -142,7 +141,7 @@ impl TemporaryOps for Postgres {
     }
 
     async fn invalid_databases(&self, deadline: Duration) -> Result<Vec<u32>, EngineError> {
-        let rows = self.status.lock(Call::new("list the databases", deadline)).await?.rows(INVALID).await?;
+        let rows = self.status.lock(Call::new("list the databases", deadline)).await?.rows(INVALID_DATABASES).await?;
         Ok(rows.iter().filter_map(|row| row.parse("oid")).collect())
     }
 
@@ -155,17 +154,15 @@ impl TemporaryOps for Postgres {
             notes.extend(session.rows(NOTES).await?.iter().map(|row| format!("database {database}: {}", row.text("note"))));
             match (session.rows(HAS_CRON).await?.is_empty(), handover.hold_events) {
                 (true, _) => {}
-                (false, false) => notes.push(format!("database {database}: {CRON_RUNS}")),
+                (false, false) => notes.push(format!("database {database}: {CRON_WARNING}")),
                 (false, true) => notes.extend(session.rows(HOLD_CRON).await?.iter().map(|row| row.text("note").to_owned())),
             }
-            // The database that it was a copy of may live, and receives by the same names.
+            // The original database may still be running, with subscriptions of the same names.
             disable_subscriptions(&mut session).await?;
         }
         Ok(notes)
     }
 }
-
-// === impl Postgres ===
 
 impl Postgres {
     pub(super) async fn databases(&self, call: Call) -> Result<Vec<String>, EngineError> {
@@ -176,22 +173,24 @@ impl Postgres {
         Ok(rows.iter().map(|row| row.text("name").to_owned()).collect())
     }
 
-    /// A server whose settings are lower than its primary's were pauses, and would end if it went on. The next start has them.
-    async fn why_it_stands(&self, host: &dyn Host, call: &Call) -> EngineError {
-        let words = match host.ask(Ask::Listen, ANSWER).await {
-            Ok(Done::Said { words }) => words,
+    /// Replay pauses if parameters are lower than the primary's were, and the server would exit if resumed. The next start raises
+    /// them.
+    async fn pause_error(&self, host: &dyn Host, call: &Call) -> EngineError {
+        let log_tail = match host.ask(Rpc::Listen, SUPERVISOR_TIMEOUT).await {
+            Ok(RpcReply::Said { words: log_tail }) => log_tail,
             _ => String::new(),
         };
-        self.heed(&words);
-        let names: Vec<String> = settings::too_low(&words).iter().map(|(name, least)| format!("{name} = {least}")).collect();
+        self.heed(&log_tail);
+        let names: Vec<String> =
+            settings::too_low(&log_tail).iter().map(|(name, minimum)| format!("{name} = {minimum}")).collect();
         call.error(Fault::Refused, format!("replay is paused: the WAL was written with {}", names.join(", ")))
     }
 }
 
-/// `DROP DATABASE` marks a database invalid before it commits. Its files are whole if that happened in the replayed WAL.
-async fn undo_unfinished_drops(session: &mut Lease<'_>, handover: &Handover) -> Result<Vec<String>, EngineError> {
+/// `DROP DATABASE` marks a database invalid before it commits. Its files are intact if that happened in the replayed WAL.
+async fn undo_unfinished_drops(session: &mut SessionGuard<'_>, handover: &Handover) -> Result<Vec<String>, EngineError> {
     let mut notes = Vec::new();
-    for row in session.rows(INVALID).await? {
+    for row in session.rows(INVALID_DATABASES).await? {
         let (oid, name) = (row.parse::<u32>("oid").unwrap_or_default(), row.text("datname"));
         let has_files = session.row(&format!("SELECT pg_database_size({oid}::oid) > 0 AS has")).await?.flag("has");
         if has_files && handover.invalid_in_base.as_ref().is_some_and(|invalid| !invalid.contains(&oid)) {
@@ -206,7 +205,7 @@ async fn undo_unfinished_drops(session: &mut Lease<'_>, handover: &Handover) -> 
     Ok(notes)
 }
 
-async fn disable_subscriptions(session: &mut Lease<'_>) -> Result<(), EngineError> {
+async fn disable_subscriptions(session: &mut SessionGuard<'_>) -> Result<(), EngineError> {
     let sql = "SELECT subname::text AS name FROM pg_subscription WHERE subenabled \
                AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())";
     for subscription in session.rows(sql).await? {
@@ -225,11 +224,11 @@ mod tests {
     use crate::config::tests::config;
 
     #[test]
-    fn the_timeline_that_the_log_ends_on_is_named() {
+    fn replay_targets_the_final_timeline() {
         let server = Postgres::new(config(&[])).expect("an engine");
-        let all = Position::Postgres(WalPosition { timeline: 12, ..WalPosition::default() });
-        let args = server.replay(server.start(), &all).args;
-        let counts = args.iter().rfind(|arg| arg.starts_with("recovery_target_timeline="));
-        assert_eq!(counts.map(String::as_str), Some("recovery_target_timeline=12"), "a later one wins over Regent's own");
+        let end = Position::Postgres(WalPosition { timeline: 12, ..WalPosition::default() });
+        let args = server.replay(server.start(), &end).args;
+        let effective = args.iter().rfind(|arg| arg.starts_with("recovery_target_timeline="));
+        assert_eq!(effective.map(String::as_str), Some("recovery_target_timeline=12"), "a later one wins over Regent's own");
     }
 }

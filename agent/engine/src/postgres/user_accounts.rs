@@ -10,106 +10,104 @@ use async_trait::async_trait;
 use ring::{digest, hmac, pbkdf2};
 
 use super::Postgres;
-use super::session::{Call, Lease, Row, identifier, literal};
+use super::session::{Call, Row, SessionGuard, identifier, literal};
 use crate::error::EngineError;
 use crate::user_accounts;
-use crate::user_accounts::{DOING, Login, NewPassword, UserAccounts, refused, still_good};
+use crate::user_accounts::{ACTION, Login, NewPassword, UserAccounts, old_still_valid, refused};
 
-/// Behind the name of the second role.
-const SECOND: &str = "_2";
-/// The first releases of their versions in which a role that acts as another does so until its session ends.
-const SINCE: [u32; 5] = [130_018, 140_015, 150_010, 160_006, 170_002];
-/// Longest name, bytes.
+const SECOND_SUFFIX: &str = "_2";
+/// For each major version, the first release in which a role's `role` setting lasts for the whole session.
+const MIN_VERSIONS: [u32; 5] = [130_018, 140_015, 150_010, 160_006, 170_002];
+/// The maximum length of a role name, in bytes.
 const NAME_MAX: usize = 63;
 
-/// One of the two, as the server knows it.
+/// One of the two alternating roles.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Role {
     name: String,
-    /// It has a password.
-    usable: bool,
-    /// Until when, s since 1970; `None`: for ever.
-    until: Option<u64>,
-    /// It has the one that is wished for.
+    /// It may log in and has a password.
+    can_login: bool,
+    /// In Unix seconds. `None`: never.
+    expires: Option<u64>,
+    /// It already has the requested password.
     has_new: bool,
 }
 
-/// What is to be done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Change {
-    /// It is so.
+    /// The password is already set.
     Nothing { user: String, old_until: Option<u64> },
-    /// The role in use gets the password, and the other one has none from now on.
-    Here(String),
-    /// The other role gets it, and the one in use ends at the instant of the wish.
-    There { user: String, old: String },
+    /// The active role gets the password, and the other role loses its own.
+    Replace(String),
+    /// The other role gets the password, and the active role's password expires at the requested time.
+    Switch { user: String, old: String },
 }
 
 #[async_trait]
 impl UserAccounts for Postgres {
-    async fn renew_password(&self, wish: &NewPassword, deadline: Duration) -> Result<Login, EngineError> {
-        // It must outlive a failover: so the commit waits for a replica.
+    async fn renew_password(&self, request: &NewPassword, deadline: Duration) -> Result<Login, EngineError> {
+        // The change must survive a failover, so its commit waits for a replica.
         let target = self.marker.target().clone();
-        let mut session = target.connect(Call::new(DOING, deadline)).await?;
-        let first = first_of(&mut session, &wish.account).await?;
-        let second = format!("{first}{SECOND}");
-        let keep = wish.keep_until.unwrap_or_default();
-        let rows = session.rows(&facts(&first, &second, keep)).await?;
+        let mut session = target.connect(Call::new(ACTION, deadline)).await?;
+        let first = base_role(&mut session, &request.account).await?;
+        let second = format!("{first}{SECOND_SUFFIX}");
+        let keep_until = request.keep_until.unwrap_or_default();
+        let rows = session.rows(&roles_sql(&first, &second, keep_until)).await?;
         if !rows.iter().any(|row| row.text("name") == first) {
-            return Err(user_accounts::unknown(&wish.account));
+            return Err(user_accounts::no_such_account(&request.account));
         }
         if rows.iter().any(|row| row.text("name") == second && !row.flag("acts")) {
             return Err(refused(format!("a role {second} already exists, and the second login of {first} needs that name")));
         }
         if rows.iter().any(|row| row.flag("super")) {
-            return Err(user_accounts::all_powerful(&first));
+            return Err(user_accounts::admin_refused(&first));
         }
-        let password = wish.password.reveal();
-        let roles: Vec<Role> = rows.iter().map(|row| role(row, password)).collect();
-        let change = decide(&roles, (&first, &second), wish)?;
-        let new = format!("LOGIN PASSWORD {} VALID UNTIL 'infinity'", literal(password));
+        let password = request.password.reveal();
+        let roles: Vec<Role> = rows.iter().map(|row| parse_role(row, password)).collect();
+        let change = decide(&roles, (&first, &second), request)?;
+        let options = format!("LOGIN PASSWORD {} VALID UNTIL 'infinity'", literal(password));
         let (login, sql) = match change {
             Change::Nothing { user, old_until } => return Ok(Login { user, old_until, is_new: false }),
-            Change::Here(user) => {
+            Change::Replace(user) => {
                 let others = roles.iter().filter(|role| role.name != user);
-                let ended: String =
+                let revoke: String =
                     others.map(|other| format!("ALTER ROLE {} PASSWORD NULL;", identifier(&other.name))).collect();
-                let sql = format!("{ended} ALTER ROLE {} {new};", identifier(&user));
+                let sql = format!("{revoke} ALTER ROLE {} {options};", identifier(&user));
                 (Login { user, old_until: None, is_new: true }, sql)
             }
-            Change::There { user, old } => {
+            Change::Switch { user, old } => {
                 let until = rows.first().map(|row| row.text("keep").to_owned()).unwrap_or_default();
                 let mut sql = String::new();
                 if user == second {
-                    acts_as_first(&mut session).await?;
-                    fits_rules(&mut session, &first, &second).await?;
-                    sql = twin(&rows, &first, &second);
+                    check_version(&mut session).await?;
+                    check_hba(&mut session, &first, &second).await?;
+                    sql = mirror_role_sql(&rows, &first, &second);
                 }
                 sql += &format!(
-                    "ALTER ROLE {} {new}; ALTER ROLE {} VALID UNTIL {};",
+                    "ALTER ROLE {} {options}; ALTER ROLE {} VALID UNTIL {};",
                     identifier(&user),
                     identifier(&old),
                     literal(&until)
                 );
-                (Login { user, old_until: wish.keep_until, is_new: true }, sql)
+                (Login { user, old_until: request.keep_until, is_new: true }, sql)
             }
         };
-        // Statistics of statements would show it to whoever may read them.
+        // `pg_stat_statements` would expose the password to its readers.
         session.run(&format!("BEGIN; SET LOCAL pg_stat_statements.track = 'none'; {sql} COMMIT")).await?;
         Ok(login)
     }
 }
 
-/// The role that `account` acts as: people may name either.
-async fn first_of(session: &mut Lease<'_>, account: &str) -> Result<String, EngineError> {
-    let Some(first) = account.strip_suffix(SECOND) else { return Ok(account.to_owned()) };
-    let rows = session.rows(&facts(first, account, 0)).await?;
+/// The role that `account` acts as. Users may name either of the two.
+async fn base_role(session: &mut SessionGuard<'_>, account: &str) -> Result<String, EngineError> {
+    let Some(first) = account.strip_suffix(SECOND_SUFFIX) else { return Ok(account.to_owned()) };
+    let rows = session.rows(&roles_sql(first, account, 0)).await?;
     let is_second = rows.iter().any(|row| row.text("name") == account && row.flag("acts"));
     Ok(if is_second { first } else { account }.to_owned())
 }
 
-/// Rules for clients that name the first role alone would keep the second one out.
-async fn fits_rules(session: &mut Lease<'_>, first: &str, second: &str) -> Result<(), EngineError> {
+/// Refuses if a `pg_hba.conf` rule names only the first role, because it would not match the second.
+async fn check_hba(session: &mut SessionGuard<'_>, first: &str, second: &str) -> Result<(), EngineError> {
     let (group, first_name, second) = (literal(&format!("+{first}")), literal(first), literal(second));
     let sql = format!(
         "SELECT line_number::text AS line FROM pg_hba_file_rules WHERE {first_name} = ANY(user_name) \
@@ -123,11 +121,11 @@ async fn fits_rules(session: &mut Lease<'_>, first: &str, second: &str) -> Resul
     }
 }
 
-/// Older servers forget it at `DISCARD ALL`, which poolers say, or from the beginning.
-async fn acts_as_first(session: &mut Lease<'_>) -> Result<(), EngineError> {
+/// Older releases ignore the `role` setting, or lose it at `DISCARD ALL`, which poolers send.
+async fn check_version(session: &mut SessionGuard<'_>) -> Result<(), EngineError> {
     let rows = session.rows("SELECT current_setting('server_version_num') AS version").await?;
     let version = rows.first().and_then(|row| row.parse::<u32>("version")).unwrap_or_default();
-    match SINCE.iter().find(|since| version / 10_000 == **since / 10_000) {
+    match MIN_VERSIONS.iter().find(|since| version / 10_000 == **since / 10_000) {
         Some(since) if version < *since => Err(refused(format!(
             "two passwords at a time need PostgreSQL {}.{}: update it, or expire the current password immediately",
             since / 10_000,
@@ -137,10 +135,10 @@ async fn acts_as_first(session: &mut Lease<'_>) -> Result<(), EngineError> {
     }
 }
 
-fn facts(first: &str, second: &str, keep: u64) -> String {
-    let (first, second, acts) = (literal(first), literal(second), literal(&format!("role={first}")));
+fn roles_sql(first: &str, second: &str, keep_until: u64) -> String {
+    let (first, second, role_setting) = (literal(first), literal(second), literal(&format!("role={first}")));
     // SCRAM-SHA-256$ITERATIONS:SALT$STORED_KEY:SERVER_KEY
-    let part = |field: u8, place: u8| format!("split_part(split_part(rolpassword, '$', {field}), ':', {place})");
+    let part = |field: u8, index: u8| format!("split_part(split_part(rolpassword, '$', {field}), ':', {index})");
     let scram = |text: String| format!("CASE WHEN rolpassword LIKE 'SCRAM-SHA-256$%' THEN {text} END");
     let hex = |text: String| scram(format!("encode(decode({text}, 'base64'), 'hex')"));
     format!(
@@ -149,8 +147,8 @@ fn facts(first: &str, second: &str, keep: u64) -> String {
          {} AS iterations, {} AS salt, {} AS stored, rolconnlimit::text AS connections, rolreplication::text AS replicates, \
          (rolsuper OR rolcreaterole OR EXISTS (SELECT FROM pg_roles p WHERE (p.rolsuper OR p.rolcreaterole OR p.rolname IN \
          ('pg_execute_server_program', 'pg_write_server_files', 'pg_read_server_files')) AND pg_has_role(r.oid, p.oid, 'MEMBER')))::text AS super, \
-         to_timestamp({keep})::text AS keep, \
-         EXISTS (SELECT FROM pg_db_role_setting WHERE setrole = r.oid AND setdatabase = 0 AND {acts} = ANY(setconfig))::text AS acts \
+         to_timestamp({keep_until})::text AS keep, \
+         EXISTS (SELECT FROM pg_db_role_setting WHERE setrole = r.oid AND setdatabase = 0 AND {role_setting} = ANY(setconfig))::text AS acts \
          FROM pg_authid r WHERE rolname IN ({first}, {second}) ORDER BY rolname = {second}",
         scram(part(2, 1)),
         hex(part(2, 2)),
@@ -158,22 +156,21 @@ fn facts(first: &str, second: &str, keep: u64) -> String {
     )
 }
 
-fn role(row: &Row, password: &str) -> Role {
+fn parse_role(row: &Row, password: &str) -> Role {
     let has_new = row.parse("iterations").is_some_and(|iterations| {
-        bytes(row.text("salt"))
-            .zip(bytes(row.text("stored")))
-            .is_some_and(|(salt, stored)| fits(password, iterations, &salt, &stored))
+        decode_hex(row.text("salt"))
+            .zip(decode_hex(row.text("stored")))
+            .is_some_and(|(salt, stored)| scram_matches(password, iterations, &salt, &stored))
     });
-    Role { name: row.text("name").to_owned(), usable: row.flag("usable"), until: row.parse("until"), has_new }
+    Role { name: row.text("name").to_owned(), can_login: row.flag("usable"), expires: row.parse("until"), has_new }
 }
 
-/// Of text in hexadecimal digits.
-pub(super) fn bytes(hex: &str) -> Option<Vec<u8>> {
+pub(super) fn decode_hex(hex: &str) -> Option<Vec<u8>> {
     (0..hex.len() / 2).map(|index| u8::from_str_radix(hex.get(2 * index..2 * index + 2)?, 16).ok()).collect()
 }
 
-/// RFC 5802: the stored key is the hash of the client's.
-fn fits(password: &str, iterations: NonZeroU32, salt: &[u8], stored: &[u8]) -> bool {
+/// RFC 5802: StoredKey is the hash of ClientKey.
+fn scram_matches(password: &str, iterations: NonZeroU32, salt: &[u8], stored: &[u8]) -> bool {
     let mut salted = [0; digest::SHA256_OUTPUT_LEN];
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, salt, password.as_bytes(), &mut salted);
     let client = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &salted), b"Client Key");
@@ -181,35 +178,35 @@ fn fits(password: &str, iterations: NonZeroU32, salt: &[u8], stored: &[u8]) -> b
 }
 
 /// `roles`: the first one, and the second if there is one.
-fn decide(roles: &[Role], (first, second): (&str, &str), wish: &NewPassword) -> Result<Change, EngineError> {
-    let in_use = roles.iter().max_by_key(|role| (role.usable, role.until.unwrap_or(u64::MAX)));
-    let Some(in_use) = in_use else { return Err(user_accounts::unknown(first)) };
-    let is_good = |role: &&Role| role.usable && role.until.is_none_or(|until| until > wish.now);
-    let old = roles.iter().filter(|role| role.name != in_use.name).find(is_good);
+fn decide(roles: &[Role], (first, second): (&str, &str), request: &NewPassword) -> Result<Change, EngineError> {
+    let in_use = roles.iter().max_by_key(|role| (role.can_login, role.expires.unwrap_or(u64::MAX)));
+    let Some(in_use) = in_use else { return Err(user_accounts::no_such_account(first)) };
+    let is_valid = |role: &&Role| role.can_login && role.expires.is_none_or(|until| until > request.now);
+    let old = roles.iter().filter(|role| role.name != in_use.name).find(is_valid);
     let user = in_use.name.clone();
-    if in_use.has_new && in_use.until.is_none() && (old.is_none() || wish.keep_until.is_some()) {
-        return Ok(Change::Nothing { user, old_until: old.and_then(|old| old.until) });
+    if in_use.has_new && in_use.expires.is_none() && (old.is_none() || request.keep_until.is_some()) {
+        return Ok(Change::Nothing { user, old_until: old.and_then(|old| old.expires) });
     }
     match old {
-        // There is nothing that could be kept.
-        _ if wish.keep_until.is_none() || !in_use.usable => Ok(Change::Here(user)),
-        Some(_) => Err(still_good(first)),
+        // There is no old password to keep.
+        _ if request.keep_until.is_none() || !in_use.can_login => Ok(Change::Replace(user)),
+        Some(_) => Err(old_still_valid(first)),
         None if second.len() > NAME_MAX => Err(refused(format!("the name {first} is too long for a second login {second}"))),
-        None => Ok(Change::There { user: if user == first { second } else { first }.to_owned(), old: user }),
+        None => Ok(Change::Switch { user: if user == first { second } else { first }.to_owned(), old: user }),
     }
 }
 
-/// Makes the second role what the first one is: its settings count for whoever logs in, not for whom it acts as.
-fn twin(rows: &[Row], first: &str, second: &str) -> String {
+/// SQL that gives the second role the first one's limits and settings. These apply to the login role, not the role that it acts as.
+fn mirror_role_sql(rows: &[Row], first: &str, second: &str) -> String {
     let oid = |name: &str| format!("(SELECT oid FROM pg_authid WHERE rolname = {})", literal(name));
     let [role, other] = [first, second].map(identifier);
-    let made = if rows.len() < 2 { format!("CREATE ROLE {other} IN ROLE {role};") } else { String::new() };
+    let create = if rows.len() < 2 { format!("CREATE ROLE {other} IN ROLE {role};") } else { String::new() };
     let limits = rows.first().map_or_else(String::new, |row| {
         let replicates = if row.flag("replicates") { "REPLICATION" } else { "NOREPLICATION" };
         format!("ALTER ROLE {other} CONNECTION LIMIT {} {replicates};", row.parse::<i32>("connections").unwrap_or(-1))
     });
     format!(
-        "{made} {limits} DELETE FROM pg_db_role_setting WHERE setrole = {to}; \
+        "{create} {limits} DELETE FROM pg_db_role_setting WHERE setrole = {to}; \
          INSERT INTO pg_db_role_setting SELECT setdatabase, {to}, setconfig FROM pg_db_role_setting WHERE setrole = {from}; \
          ALTER ROLE {other} SET role = {acts}; ",
         to = oid(second),
@@ -223,37 +220,37 @@ mod tests {
     use super::*;
     use crate::config::Secret;
 
-    fn wish(keep_until: Option<u64>) -> NewPassword {
+    fn request(keep_until: Option<u64>) -> NewPassword {
         NewPassword { account: "app".to_owned(), password: Secret::new("x"), keep_until, now: 100 }
     }
 
     fn role(name: &str, until: Option<u64>, has_new: bool) -> Role {
-        Role { name: name.to_owned(), usable: true, until, has_new }
+        Role { name: name.to_owned(), can_login: true, expires: until, has_new }
     }
 
     #[test]
-    fn two_roles_take_turns_and_nobody_is_locked_out_before_the_time() {
-        let decide = |roles: &[Role], keep| decide(roles, ("app", "app_2"), &wish(keep));
-        let there = |user: &str, old: &str| Ok(Change::There { user: user.to_owned(), old: old.to_owned() });
+    fn roles_alternate_and_old_password_lasts_until_expiry() {
+        let decide = |roles: &[Role], keep| decide(roles, ("app", "app_2"), &request(keep));
+        let switch = |user: &str, old: &str| Ok(Change::Switch { user: user.to_owned(), old: old.to_owned() });
         let (app, second) = (role("app", None, false), role("app_2", None, false));
-        assert_eq!(decide(std::slice::from_ref(&app), Some(200)), there("app_2", "app"));
-        assert_eq!(decide(&[role("app", Some(99), false), second.clone()], Some(200)), there("app", "app_2"));
+        assert_eq!(decide(std::slice::from_ref(&app), Some(200)), switch("app_2", "app"));
+        assert_eq!(decide(&[role("app", Some(99), false), second.clone()], Some(200)), switch("app", "app_2"));
         assert!(decide(&[role("app", Some(101), false), second.clone()], Some(200)).is_err(), "its time is not over");
-        assert_eq!(decide(&[role("app", Some(101), false), second], None), Ok(Change::Here("app_2".to_owned())));
-        let said_again = decide(&[role("app", Some(200), false), role("app_2", None, true)], Some(300));
-        assert_eq!(said_again, Ok(Change::Nothing { user: "app_2".to_owned(), old_until: Some(200) }));
-        let without = Role { usable: false, ..app };
-        assert_eq!(decide(&[without], Some(200)), Ok(Change::Here("app".to_owned())), "it had none");
+        assert_eq!(decide(&[role("app", Some(101), false), second], None), Ok(Change::Replace("app_2".to_owned())));
+        let repeated = decide(&[role("app", Some(200), false), role("app_2", None, true)], Some(300));
+        assert_eq!(repeated, Ok(Change::Nothing { user: "app_2".to_owned(), old_until: Some(200) }));
+        let no_password = Role { can_login: false, ..app };
+        assert_eq!(decide(&[no_password], Some(200)), Ok(Change::Replace("app".to_owned())), "it had none");
     }
 
-    /// RFC 7677, its example.
+    /// The example from RFC 7677.
     #[test]
-    fn a_password_is_known_by_what_the_server_stores() {
-        let salt = bytes("5b6d99689d12358eeca04b141236fa81").unwrap();
-        let stored = bytes("586e5df283e6dceb5c3e791d8b8528ec191e664045ce971792e2e6b5bb13e2a6").unwrap();
+    fn password_is_checked_against_the_scram_verifier() {
+        let salt = decode_hex("5b6d99689d12358eeca04b141236fa81").unwrap();
+        let stored = decode_hex("586e5df283e6dceb5c3e791d8b8528ec191e664045ce971792e2e6b5bb13e2a6").unwrap();
         let iterations = NonZeroU32::new(4096).unwrap();
-        assert!(fits("pencil", iterations, &salt, &stored) && !fits("pencils", iterations, &salt, &stored));
-        assert_eq!(bytes("0aff"), Some(vec![10, 255]));
-        assert_eq!(bytes("zz"), None);
+        assert!(scram_matches("pencil", iterations, &salt, &stored) && !scram_matches("pencils", iterations, &salt, &stored));
+        assert_eq!(decode_hex("0aff"), Some(vec![10, 255]));
+        assert_eq!(decode_hex("zz"), None);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! These statements edit the catalog, so they are for a disposable copy of the data only.
 
-use super::session::Lease;
+use super::session::SessionGuard;
 use crate::error::{EngineError, Fault};
 
 /// The planner neither evaluates nor inlines a volatile `SECURITY DEFINER` function.
@@ -28,19 +28,19 @@ pub(super) const UNBLOCK: &str = "UPDATE pg_proc SET proconfig = nullif(ARRAY(SE
     WHERE setting NOT LIKE 'default_table_access_method=regent blocks %'), '{}') WHERE proconfig::text LIKE '%=regent blocks %'";
 
 /// Lets a superuser alter tables without evaluating their expressions. Returns the statements that revert it.
-pub(super) async fn stop_folding(session: &mut Lease<'_>) -> Result<String, EngineError> {
+pub(super) async fn stop_folding(session: &mut SessionGuard<'_>) -> Result<String, EngineError> {
     Ok(session.rows(STOP_FOLDING).await?.iter().map(|row| row.text("undo")).collect())
 }
 
 /// Makes `pg_upgrade` fail where it would call an ordinary role's function. It restores all definitions as a superuser.
-pub(super) async fn block(session: &mut Lease<'_>) -> Result<(), EngineError> {
+pub(super) async fn block(session: &mut SessionGuard<'_>) -> Result<(), EngineError> {
     if let Some(row) = session.rows(&format!("{IN_DOMAINS} {UNSAFE}")).await?.first() {
         let (domain, function) = (row.text("domain"), row.text("function"));
-        let why = format!(
+        let reason = format!(
             "pg_upgrade could run {function} as a superuser, through a check of the domain {domain}: \
              review the domain, and make a superuser its owner until the upgrade is done"
         );
-        return Err(session.call().error(Fault::Refused, why));
+        return Err(session.call().error(Fault::Refused, reason));
     }
     session.run(&format!("{IN_DOMAINS} {BLOCK}")).await
 }

@@ -5,25 +5,25 @@
 //!                          └────────── timeline 2      00000002.history: "1 <tab> 0/3000000 <tab> reason"
 //! ```
 //!
-//! **Record ends.** A receiver may hold the first half of a record, and a primary may have flushed one. A promotion ends
-//! history at the last *whole* record, so a floor in the middle of one would be on no later server's history: nobody could
-//! ever be promoted again. Whatever is promised ([`held`], the floor) is therefore a record's end: on a standby the
-//! replayed LSN after everything local was replayed. Every acknowledged commit lies before it, being whole.
+//! **Record ends.** A receiver may hold half of a record, and a primary may have flushed half of one. A promotion ends the
+//! history at the last *complete* record. A minimum promotion position inside a record would be on no later history, so no member
+//! could ever be promoted again. That position and [`replayed`] are therefore always a record's end: on a standby, the replayed
+//! LSN after all local WAL is replayed. Every acknowledged commit is complete, and so precedes it.
 //!
-//! **Timelines.** `pg_control_checkpoint()` lags, and the newest history file may be that of a timeline which we never
-//! received. What counts is the newest timeline of which the segment with our last byte exists, and the history file: a
-//! promotion makes the segment first, so a server that was killed in between has a segment of a timeline that never began.
+//! **Timelines.** `pg_control_checkpoint()` lags, and the newest history file may belong to a timeline that was never received.
+//! The server's timeline is the newest that has both a history file and the segment with the server's last byte. Both are needed
+//! because a promotion creates the segment first: a server killed in between has a segment of a timeline that never began.
 
 use regent_core::position::{Lsn, WalPosition};
 use regent_supervisor::wal::parse_history;
 
-use super::session::{Lease, Row};
+use super::session::{Row, SessionGuard};
 use crate::error::{EngineError, Fault};
 
 /// A timeline's ancestors, oldest first.
 pub(super) type Ancestors = Vec<(u32, Lsn)>;
 
-/// Every segment's size is a multiple of this, bytes.
+/// Every segment's size in bytes is a multiple of this.
 const SMALLEST_SEGMENT: u64 = 1 << 20;
 
 /// The columns of [`Progress`], for a `SELECT` over `(VALUES (1)) one LEFT JOIN pg_stat_wal_receiver r ON true`.
@@ -40,42 +40,41 @@ pub(super) const PROGRESS: &str = "\
 /// Where [`PROGRESS`] is selected from.
 pub(super) const FROM_RECEIVER: &str = "FROM (VALUES (1)) AS one LEFT JOIN pg_stat_wal_receiver r ON true";
 
-/// How far a server is, as it says itself.
+/// A server's WAL progress, as it reports it.
 #[derive(Clone, Debug)]
 pub(super) struct Progress {
     pub(super) in_recovery: bool,
-    /// Of a primary.
+    /// Only on a primary.
     flushed: Option<Lsn>,
-    /// Of a primary.
+    /// Only on a primary.
     timeline: Option<u32>,
-    /// Of a standby that received in this run: may end in the middle of a record.
+    /// Only on a standby that has streamed since its start. It may be in the middle of a record.
     pub(super) received: Option<Lsn>,
     pub(super) replayed: Option<Lsn>,
     /// While the receiver streams.
     received_timeline: Option<u32>,
-    /// Of either timeline, if it was asked for [`with_history`].
+    /// The history file of `timeline` or `received_timeline`, if the query used [`with_history`].
     history: Option<String>,
-    /// A receiver process exists, be it still connecting.
+    /// A receiver process exists, even if it is still connecting.
     pub(super) receiver_exists: bool,
-    /// The startup process has found no more WAL anywhere and sleeps before it looks again.
+    /// The startup process has found no more WAL in any source, and sleeps before it retries.
     pub(super) exhausted: bool,
-    /// Queries of clients keep the startup process from going on.
-    pub(super) held_up: bool,
+    /// Client queries block the startup process.
+    pub(super) is_blocked: bool,
     pub(super) conninfo: String,
 }
 
 /// Whether the startup process waits for clients: for their snapshots, their pins or their locks.
-pub(super) fn is_held_up(startup_wait: &str) -> bool {
+pub(super) fn is_replay_blocked(startup_wait: &str) -> bool {
     startup_wait.starts_with("RecoveryConflict") || matches!(startup_wait, "BufferPin" | "BufferCleanup" | "relation")
 }
 
-/// Reads [`Progress`].
-pub(super) async fn progress(session: &mut Lease<'_>) -> Result<Progress, EngineError> {
+pub(super) async fn progress(session: &mut SessionGuard<'_>) -> Result<Progress, EngineError> {
     let row = session.row(&format!("SELECT {PROGRESS} {FROM_RECEIVER}")).await?;
-    Ok(Progress::read(&row))
+    Ok(Progress::from_row(&row))
 }
 
-/// `select`, which has the columns of [`PROGRESS`], with one more for [`reported`]: the history of the timeline that it names.
+/// Adds the current timeline's history file to `select`, which has the columns of [`PROGRESS`]. [`reported`] uses it.
 pub(super) fn with_history(select: &str) -> String {
     let name = "CASE WHEN recovery::bool THEN upper(lpad(to_hex(received_tli::int), 8, '0')) ELSE timeline END";
     format!(
@@ -84,8 +83,8 @@ pub(super) fn with_history(select: &str) -> String {
     )
 }
 
-/// The position for a report: received or replayed, whichever is more.
-pub(super) async fn reported(session: &mut Lease<'_>, progress: &Progress) -> Result<WalPosition, EngineError> {
+/// The position for status reports: the greater of the received and the replayed LSN.
+pub(super) async fn reported(session: &mut SessionGuard<'_>, progress: &Progress) -> Result<WalPosition, EngineError> {
     let (timeline, lsn) = match progress.in_recovery {
         true => (progress.received_timeline, progress.received.max(progress.replayed).unwrap_or_default()),
         false => (Some(progress.timeline.unwrap_or_default()), progress.flushed.unwrap_or_default()),
@@ -95,29 +94,32 @@ pub(super) async fn reported(session: &mut Lease<'_>, progress: &Progress) -> Re
         Some(text) => read_history(session, timeline, text)?,
         None => ancestors(session, timeline).await?,
     };
-    Ok(if progress.in_recovery { settle(timeline, lsn, ancestors) } else { WalPosition { timeline, lsn, ancestors } })
+    Ok(if progress.in_recovery { normalize(timeline, lsn, ancestors) } else { WalPosition { timeline, lsn, ancestors } })
 }
 
-/// The position to be promised: the end of the last whole record. Only once everything local is replayed.
-pub(super) async fn held(session: &mut Lease<'_>, progress: &Progress) -> Result<WalPosition, EngineError> {
-    Ok(held_and_hidden(session, progress).await?.0)
+/// The end of the last complete record, which a failover may rely on. It is final only once all local WAL is replayed.
+pub(super) async fn replayed(session: &mut SessionGuard<'_>, progress: &Progress) -> Result<WalPosition, EngineError> {
+    Ok(locate_replayed(session, progress).await?.0)
 }
 
-/// [`held`], and whether a newer timeline has a segment there of which nothing is replayed: it may have come only in part, and
-/// then hides what we hold ([`regent_supervisor::wal`]).
-pub(super) async fn held_and_hidden(session: &mut Lease<'_>, progress: &Progress) -> Result<(WalPosition, bool), EngineError> {
+/// [`replayed`], and whether a newer timeline has an unreplayed segment at that position. Such a segment may be partial, and then
+/// shadows the local WAL ([`regent_supervisor::wal`]).
+pub(super) async fn locate_replayed(
+    session: &mut SessionGuard<'_>,
+    progress: &Progress,
+) -> Result<(WalPosition, bool), EngineError> {
     locate(session, progress.replayed.unwrap_or_default()).await
 }
 
-/// The position of a primary at an LSN that it gave.
-pub(super) async fn on_primary(session: &mut Lease<'_>, lsn: Lsn) -> Result<WalPosition, EngineError> {
+/// The full position of an LSN that this primary returned.
+pub(super) async fn on_primary(session: &mut SessionGuard<'_>, lsn: Lsn) -> Result<WalPosition, EngineError> {
     let progress = progress(session).await?;
     let timeline = progress.timeline.unwrap_or_default();
     Ok(WalPosition { timeline, lsn, ancestors: ancestors(session, timeline).await? })
 }
 
 /// A timeline's ancestors, from its history file.
-pub(super) async fn ancestors(session: &mut Lease<'_>, timeline: u32) -> Result<Ancestors, EngineError> {
+pub(super) async fn ancestors(session: &mut SessionGuard<'_>, timeline: u32) -> Result<Ancestors, EngineError> {
     if timeline <= 1 {
         return Ok(Ancestors::new());
     }
@@ -125,31 +127,31 @@ pub(super) async fn ancestors(session: &mut Lease<'_>, timeline: u32) -> Result<
     read_history(session, timeline, row.text("history"))
 }
 
-fn read_history(session: &Lease<'_>, timeline: u32, text: &str) -> Result<Ancestors, EngineError> {
+fn read_history(session: &SessionGuard<'_>, timeline: u32, text: &str) -> Result<Ancestors, EngineError> {
     let history = parse_history(text).map_err(|line| {
         session.call().error(Fault::Server, format!("the history file of timeline {timeline} has an invalid line: '{line}'"))
     })?;
     Ok(lsns(history))
 }
 
-/// The timelines above `held` that have a history here, rather than a place-holder ([`regent_supervisor::timelines`]).
-pub(super) async fn learned(session: &mut Lease<'_>, held: u32) -> Result<Vec<u32>, EngineError> {
+/// The timelines after `current` that have a real history file here, not a placeholder ([`regent_supervisor::timelines`]).
+pub(super) async fn newer_timelines(session: &mut SessionGuard<'_>, current: u32) -> Result<Vec<u32>, EngineError> {
     let sql = format!(
-        "WITH files AS MATERIALIZED (SELECT name FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{{8}}[.]history$' AND name > '{held:08X}.history') \
+        "WITH files AS MATERIALIZED (SELECT name FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{{8}}[.]history$' AND name > '{current:08X}.history') \
          SELECT substr(name, 1, 8) AS timeline FROM files WHERE pg_read_file('pg_wal/' || name, 0, 1, true) <> '#'"
     );
     let rows = session.rows(&sql).await?;
     Ok(rows.iter().filter_map(|row| u32::from_str_radix(row.text("timeline"), 16).ok()).collect())
 }
 
-/// Whether a server that holds `ours` can follow one whose history is `theirs`: ours is on it, not beyond a fork. On one
-/// timeline the amounts do not matter, because `theirs` may be older than what we received since.
-pub(super) fn can_follow(ours: &WalPosition, theirs: &WalPosition) -> bool {
-    if ours.lsn.0 == 0 || theirs.lsn.0 == 0 {
+/// Whether `replica` is on the history of `primary`, and not past a fork. On the same timeline the LSNs do not matter, because
+/// the primary's position may be stale.
+pub(super) fn can_follow(replica: &WalPosition, primary: &WalPosition) -> bool {
+    if replica.lsn.0 == 0 || primary.lsn.0 == 0 {
         return true;
     }
-    let same_timeline = ours.timeline == theirs.timeline && ours.ancestors == theirs.ancestors;
-    same_timeline || theirs.contains(ours)
+    let same_timeline = replica.timeline == primary.timeline && replica.ancestors == primary.ancestors;
+    same_timeline || primary.contains(replica)
 }
 
 fn lsns(history: Vec<(u32, u64)>) -> Ancestors {
@@ -157,19 +159,20 @@ fn lsns(history: Vec<(u32, u64)>) -> Ancestors {
 }
 
 /// Finds the timeline of `lsn` on a standby, and tells whether there is a newer one that `lsn` has not reached.
-pub(super) async fn locate(session: &mut Lease<'_>, lsn: Lsn) -> Result<(WalPosition, bool), EngineError> {
+pub(super) async fn locate(session: &mut SessionGuard<'_>, lsn: Lsn) -> Result<(WalPosition, bool), EngineError> {
     if lsn.0 == 0 {
         return Ok((WalPosition::default(), false));
     }
     let timeline = newest_segment_timeline(session, lsn).await?;
     let ancestors = ancestors(session, timeline).await?;
-    let position = settle(timeline, lsn, ancestors);
+    let position = normalize(timeline, lsn, ancestors);
     let is_newer = position.timeline != timeline;
     Ok((position, is_newer))
 }
 
-/// A place-holder is only a comment, and no history. Also asked by a member's account, which may read bytes of files, and no part of a text.
-async fn newest_segment_timeline(session: &mut Lease<'_>, lsn: Lsn) -> Result<u32, EngineError> {
+/// Ignores placeholder history files, which hold only a comment. It uses `pg_read_binary_file`, because a member's account also
+/// runs it and may not read part of a file as text.
+async fn newest_segment_timeline(session: &mut SessionGuard<'_>, lsn: Lsn) -> Result<u32, EngineError> {
     // A segment's name is timeline, then LSN / 4 GiB, then the number within: 8 digits each.
     let sql = format!(
         "WITH files AS MATERIALIZED (SELECT name, substr(name, 1, 8) AS timeline FROM pg_ls_waldir()) \
@@ -186,8 +189,8 @@ async fn newest_segment_timeline(session: &mut Lease<'_>, lsn: Lsn) -> Result<u3
         .map_err(|_| session.call().error(Fault::Server, format!("no WAL segment holds {lsn}: the timeline is unknown")))
 }
 
-/// Steps down to the timeline on which `lsn` really lies: a history up to the fork belongs to the ancestor.
-fn settle(mut timeline: u32, lsn: Lsn, mut ancestors: Ancestors) -> WalPosition {
+/// Steps back to the timeline that contains `lsn`. WAL up to a fork belongs to the ancestor.
+fn normalize(mut timeline: u32, lsn: Lsn, mut ancestors: Ancestors) -> WalPosition {
     while let Some((parent, fork)) = ancestors.last().copied() {
         if lsn > fork {
             break;
@@ -198,11 +201,9 @@ fn settle(mut timeline: u32, lsn: Lsn, mut ancestors: Ancestors) -> WalPosition 
     WalPosition { timeline, lsn, ancestors }
 }
 
-// === impl Progress ===
-
 impl Progress {
     /// Reads the columns of [`PROGRESS`].
-    pub(super) fn read(row: &Row) -> Self {
+    pub(super) fn from_row(row: &Row) -> Self {
         Self {
             in_recovery: row.flag("recovery"),
             flushed: row.parse("flushed"),
@@ -213,17 +214,17 @@ impl Progress {
             history: row.optional("history").map(str::to_owned),
             receiver_exists: row.optional("receiver").is_some() || row.text("receivers") != "0",
             exhausted: row.text("startup_wait") == "RecoveryRetrieveRetryInterval",
-            held_up: is_held_up(row.text("startup_wait")),
+            is_blocked: is_replay_blocked(row.text("startup_wait")),
             conninfo: row.text("conninfo").to_owned(),
         }
     }
 
-    /// Whether what was received may end with a segment, in the middle of a record. Only once everything local is replayed.
+    /// Whether the received WAL may end mid-record at a segment boundary. Valid only once all local WAL is replayed.
     pub(super) fn is_torn_between_segments(&self) -> bool {
         self.received.is_some_and(|received| received.0 % SMALLEST_SEGMENT == 0 && self.replayed < Some(received))
     }
 
-    /// Whether everything that is here was replayed: all that was received in this run, or there is no more to be found.
+    /// Whether all local WAL is replayed: everything received since the start, or everything that the server can find.
     pub(super) fn all_replayed(&self) -> bool {
         self.exhausted || self.received.is_some_and(|received| self.replayed >= Some(received))
     }
@@ -238,14 +239,14 @@ mod tests {
     }
 
     #[test]
-    fn a_history_file_is_read_with_its_comments() {
+    fn history_parser_skips_comments_and_rejects_invalid_lines() {
         let text = "1\t0/3000110\tno recovery target specified\n\n# x\n2\t0/4000000\tbefore 2026-01-01 00:00:00\n";
         assert_eq!(parse_history(text).map(lsns), Ok(vec![(1, Lsn(0x0300_0110)), (2, Lsn(0x0400_0000))]));
         assert_eq!(parse_history("1 nonsense"), Err("1 nonsense".to_owned()));
     }
 
     #[test]
-    fn what_lies_beyond_the_earliest_fork_is_on_no_later_timeline() {
+    fn wal_past_the_earliest_fork_is_on_no_later_timeline() {
         let history = lsns(parse_history("6\t0/10\tx\n7\t0/50\tx\n8\t0/30\tx\n").expect("a history"));
         assert_eq!(history, [(6, Lsn(0x10)), (7, Lsn(0x30)), (8, Lsn(0x30))]);
         let primary = WalPosition { timeline: 9, lsn: Lsn(0x60), ancestors: history };
@@ -257,9 +258,9 @@ mod tests {
     #[test]
     fn a_position_up_to_the_fork_belongs_to_the_ancestor() {
         let history = vec![(1, Lsn(30)), (2, Lsn(60))];
-        assert_eq!(settle(3, Lsn(61), history.clone()), at(3, 61, &[(1, 30), (2, 60)]));
-        assert_eq!(settle(3, Lsn(60), history.clone()), at(2, 60, &[(1, 30)]));
-        assert_eq!(settle(3, Lsn(30), history), at(1, 30, &[]), "else it would claim what lies up to the second fork");
+        assert_eq!(normalize(3, Lsn(61), history.clone()), at(3, 61, &[(1, 30), (2, 60)]));
+        assert_eq!(normalize(3, Lsn(60), history.clone()), at(2, 60, &[(1, 30)]));
+        assert_eq!(normalize(3, Lsn(30), history), at(1, 30, &[]), "else it would claim what lies up to the second fork");
     }
 
     #[test]

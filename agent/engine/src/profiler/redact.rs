@@ -19,7 +19,7 @@ const BEFORE_VALUE: [&str; 4] = ["=", "to", "password", "identified"];
 pub struct Statement(Box<str>);
 
 enum Token {
-    Blank,
+    Whitespace,
     Literal,
     Syntax,
 }
@@ -34,8 +34,8 @@ impl Statement {
             let text;
             (text, rest) = rest.split_at(length);
             match token {
-                Token::Blank if out.ends_with(' ') => {}
-                Token::Blank => out.push(' '),
+                Token::Whitespace if out.ends_with(' ') => {}
+                Token::Whitespace => out.push(' '),
                 Token::Literal => push_literal(&mut out),
                 Token::Syntax => {
                     push_syntax(&mut out, text);
@@ -61,11 +61,11 @@ fn next_token(engine: EngineKind, sql: &str) -> Option<(Token, usize)> {
     let line = |ends: &[char]| sql.find(ends).unwrap_or(sql.len());
     Some(match (bytes, is_postgres) {
         ([], _) => return None,
-        ([0..=b' ', ..], _) => (Token::Blank, 1),
-        ([b'-', b'-', ..], true) => (Token::Blank, line(&['\n', '\r'])),
-        ([b'#', ..] | [b'-', b'-', 0..=b' ', ..], false) => (Token::Blank, line(&['\n'])),
-        ([b'/', b'*', ..], true) => (Token::Blank, nested_comment(bytes)?),
-        ([b'/', b'*', ..], false) => (Token::Blank, mysql_comment(sql)?),
+        ([0..=b' ', ..], _) => (Token::Whitespace, 1),
+        ([b'-', b'-', ..], true) => (Token::Whitespace, line(&['\n', '\r'])),
+        ([b'#', ..] | [b'-', b'-', 0..=b' ', ..], false) => (Token::Whitespace, line(&['\n'])),
+        ([b'/', b'*', ..], true) => (Token::Whitespace, nested_comment(bytes)?),
+        ([b'/', b'*', ..], false) => (Token::Whitespace, mysql_comment(sql)?),
         ([b'\'', ..], _) | ([b'"', ..], false) => (Token::Literal, string(bytes)?),
         ([b'e' | b'E' | b'x' | b'X' | b'b' | b'B' | b'n' | b'N', b'\'', ..], _) => (Token::Literal, 1 + string(&bytes[1..])?),
         ([b'"', ..], true) | ([b'`', ..], false) => (Token::Syntax, quoted_name(sql)?),
@@ -81,7 +81,7 @@ fn next_token(engine: EngineKind, sql: &str) -> Option<(Token, usize)> {
     })
 }
 
-/// It must end at the same place with and without backslash escapes.
+/// The length of a string literal, if it is the same with and without backslash escapes.
 fn string(sql: &[u8]) -> Option<usize> {
     Some(quoted_length(sql, true)).filter(|length| *length == quoted_length(sql, false))
 }
@@ -140,7 +140,7 @@ fn push_literal(out: &mut String) {
     out.push('?');
 }
 
-/// So do those that differ in the number of rows.
+/// Statements that differ only in the number of rows become equal.
 fn push_syntax(out: &mut String, text: &str) {
     out.push_str(text);
     if let Some(before) = out.strip_suffix("(?)").map(str::trim_end).filter(|before| before.ends_with("(?),")) {
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shape_of_a_statement_remains() {
+    fn redaction_keeps_the_statement_structure() {
         for (engine, sql, expected) in [
             (
                 Mysql,
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn no_secret_survives_in_any_mode_wherever_the_text_is_truncated() {
+    fn no_literal_leaks_in_any_sql_mode_or_truncation() {
         for seed in 0..2000 {
             let mut random = Random(seed);
             let (engine, backslashes) = (random.pick(&[Mysql, Postgres]), random.pick(&[true, false]));

@@ -16,9 +16,9 @@ use regent_sys::fs;
 use super::Certificate;
 use crate::config::Secret;
 
-const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----";
+const PEM_HEADER: &str = "-----BEGIN CERTIFICATE-----";
 /// Longer than any machine lives.
-const CA_LIVES: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+const CA_LIFETIME: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
 /// Signs the server's certificates.
 pub struct Authority {
@@ -26,13 +26,8 @@ pub struct Authority {
     certificate: String,
 }
 
-// === impl Authority ===
-
 impl Authority {
-    /// From its file, key and certificate; made where there is none, or none that can be read.
-    ///
-    /// # Errors
-    /// The file cannot be read or written.
+    /// Loads the key and certificate from `file`. Creates a new CA if the file is missing or malformed.
     pub fn open(file: &Path) -> io::Result<Self> {
         match fs::read_to_string(file) {
             Ok(text) => match Self::read(&text) {
@@ -42,38 +37,35 @@ impl Authority {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
-        let text = make().map_err(io::Error::other)?;
+        let text = generate().map_err(io::Error::other)?;
         write_private(file, &text)?;
         Self::read(&text).map_err(io::Error::other)
     }
 
-    /// One that is gone with its process, for what keeps no server.
-    ///
-    /// # Errors
-    /// It cannot be made.
-    pub fn fleeting() -> io::Result<Self> {
-        make().and_then(|text| Self::read(&text)).map_err(io::Error::other)
+    /// An in-memory CA, for a process that has no permanent server.
+    pub fn ephemeral() -> io::Result<Self> {
+        generate().and_then(|text| Self::read(&text)).map_err(io::Error::other)
     }
 
     pub(super) fn read(text: &str) -> Result<Self, rcgen::Error> {
-        let (key, certificate) = text.split_at(text.find(CERTIFICATE).unwrap_or(text.len()));
+        let (key, certificate) = text.split_at(text.find(PEM_HEADER).unwrap_or(text.len()));
         let issuer = Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?;
         Ok(Self { issuer, certificate: certificate.to_owned() })
     }
 
-    /// By which its certificates are verified, PEM.
+    /// The CA certificate, PEM.
     #[must_use]
     pub fn certificate(&self) -> &str {
         &self.certificate
     }
 
-    /// A new certificate for the server, which others reach by these names and addresses.
+    /// Issues a server certificate for these host names and IP addresses.
     ///
     /// # Errors
-    /// A name cannot be in a certificate.
-    pub fn issue(&self, hosts: &[String], lives: Duration) -> io::Result<Certificate> {
+    /// A host name is not valid in a certificate.
+    pub fn issue(&self, hosts: &[String], lifetime: Duration) -> io::Result<Certificate> {
         let issue = || {
-            let mut params = params("regent server", lives);
+            let mut params = params("regent server", lifetime);
             for host in hosts {
                 params.subject_alt_names.push(match host.parse() {
                     Ok(address) => SanType::IpAddress(address),
@@ -93,35 +85,35 @@ impl Authority {
     }
 }
 
-fn make() -> Result<String, rcgen::Error> {
-    make_ca("regent server CA", 0)
+fn generate() -> Result<String, rcgen::Error> {
+    generate_ca("regent server CA", 0)
 }
 
 /// Key and certificate of a CA with at most `depth` CAs below it.
-pub(super) fn make_ca(name: &str, depth: u8) -> Result<String, rcgen::Error> {
+pub(super) fn generate_ca(name: &str, depth: u8) -> Result<String, rcgen::Error> {
     let key = KeyPair::generate()?;
-    // Two that one server had after one another must not be taken for each other.
-    let number: String = key.public_key_raw().iter().rev().take(8).map(|byte| format!("{byte:02x}")).collect();
-    let certificate = ca_params(&format!("{name} {number}"), depth).self_signed(&key)?;
+    // Successive CAs of one server must have different names.
+    let suffix: String = key.public_key_raw().iter().rev().take(8).map(|byte| format!("{byte:02x}")).collect();
+    let certificate = ca_params(&format!("{name} {suffix}"), depth).self_signed(&key)?;
     Ok(format!("{}{}", key.serialize_pem(), certificate.pem()).replace('\r', ""))
 }
 
 pub(super) fn ca_params(name: &str, depth: u8) -> CertificateParams {
-    let mut params = params(name, CA_LIVES);
+    let mut params = params(name, CA_LIFETIME);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(depth));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
 }
 
-fn params(name: &str, lives: Duration) -> CertificateParams {
+fn params(name: &str, lifetime: Duration) -> CertificateParams {
     let mut params = CertificateParams::default();
     let mut subject = DistinguishedName::new();
     subject.push(DnType::CommonName, name);
     params.distinguished_name = subject;
-    // Clocks differ.
+    // Backdated to tolerate clock skew.
     params.not_before = date_time_ymd(2020, 1, 1);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    params.not_after = date_time_ymd(1970, 1, 1) + Duration::from_secs((now + lives).as_secs());
+    params.not_after = date_time_ymd(1970, 1, 1) + Duration::from_secs((now + lifetime).as_secs());
     params
 }
 
@@ -130,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ca_is_the_same_after_a_restart_and_another_when_its_file_is_lost() {
+    fn ca_survives_restart_and_is_replaced_if_its_file_is_corrupt() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("server-ca.pem");
         let first = Authority::open(&file).expect("a CA").certificate().to_owned();

@@ -16,16 +16,16 @@ use regent_sys::fs;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
-use super::authority::{ca_params, make_ca};
-use super::shown::text;
-use super::verifier::vouches;
-use super::{Authority, Certificate, Shown};
+use super::authority::{ca_params, generate_ca};
+use super::server_chain::to_pem;
+use super::verifier::verify_chain;
+use super::{Authority, Certificate, ServerChain};
 use crate::config::Secret;
 
 /// In the agent's directory: key and certificate.
 const FILE: &str = "database-ca.pem";
-/// How the name of the CA ends that MySQL generates in a new data directory.
-const MYSQL_GENERATED: &str = "_Auto_Generated_CA_Certificate";
+/// The name suffix of the CA that MySQL generates in a new data directory.
+const MYSQL_CA_SUFFIX: &str = "_Auto_Generated_CA_Certificate";
 
 /// Cross-signs the members' own CAs. Every member with a database holds a copy.
 pub struct DatabaseCa {
@@ -33,29 +33,17 @@ pub struct DatabaseCa {
     pem: Secret,
 }
 
-// === impl DatabaseCa ===
-
 impl DatabaseCa {
-    /// A new CA.
-    ///
-    /// # Errors
-    /// No key can be generated.
     pub fn generate() -> io::Result<Self> {
-        Self::from_pem(&make_ca("regent database CA", 1).map_err(io::Error::other)?)
+        Self::from_pem(&generate_ca("regent database CA", 1).map_err(io::Error::other)?)
     }
 
-    /// From its key, followed by its certificate.
-    ///
-    /// # Errors
-    /// One of them is missing or malformed.
+    /// Parses the key, followed by the certificate.
     pub fn from_pem(pem: &str) -> io::Result<Self> {
         Ok(Self { authority: Authority::read(pem).map_err(io::Error::other)?, pem: Secret::new(pem) })
     }
 
     /// The CA that is saved in `directory`, if there is one.
-    ///
-    /// # Errors
-    /// Its file is unreadable or malformed.
     pub fn load(directory: &Path) -> io::Result<Option<Self>> {
         match fs::read_to_string(directory.join(FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -63,10 +51,7 @@ impl DatabaseCa {
         }
     }
 
-    /// Saves it durably.
-    ///
-    /// # Errors
-    /// The file cannot be written.
+    /// Saves the CA durably.
     pub fn save(&self, directory: &Path) -> io::Result<()> {
         write_private(&directory.join(FILE), self.pem.reveal())
     }
@@ -85,36 +70,33 @@ impl DatabaseCa {
 
     /// Whether a client that trusts this CA accepts the server.
     #[must_use]
-    pub fn verifies(&self, shown: &Shown) -> bool {
+    pub fn verifies(&self, server: &ServerChain) -> bool {
         let Ok(anchor) = CertificateDer::from_pem_slice(self.certificate().as_bytes()) else { return false };
-        shown.chain.split_first().is_some_and(|(own, others)| vouches(&anchor, own, others, UnixTime::now()).is_ok())
+        server.chain.split_first().is_some_and(|(leaf, rest)| verify_chain(&anchor, leaf, rest, UnixTime::now()).is_ok())
     }
 
-    /// Adds the path to this CA to a certificate from [`Authority::issue`].
-    ///
-    /// # Errors
-    /// Its chain cannot be read.
+    /// Extends the chain of a certificate from [`Authority::issue`] so that it leads to this CA.
     pub fn endorse(&self, certificate: Certificate) -> io::Result<Certificate> {
         let chain: Vec<_> = CertificateDer::pem_slice_iter(certificate.chain.as_bytes()).flatten().collect();
-        let [own, root] = &chain[..] else { return Err(io::Error::other("expected a certificate and its CA")) };
-        Ok(Certificate { chain: self.chain(own, root)?, ..certificate })
+        let [leaf, root] = &chain[..] else { return Err(io::Error::other("expected a certificate and its CA")) };
+        Ok(Certificate { chain: self.chain(leaf, root)?, ..certificate })
     }
 
     /// The chain of a certificate that MySQL has generated, with the path to this CA. `None` for a user's certificate.
     #[must_use]
-    pub fn endorse_generated(&self, shown: &Shown) -> Option<String> {
-        let root = shown.root(UnixTime::now()).ok()?;
-        subject(root).filter(|(name, _)| name.ends_with(MYSQL_GENERATED))?;
-        self.chain(shown.chain.first()?, root).ok()
+    pub fn endorse_generated(&self, server: &ServerChain) -> Option<String> {
+        let root = server.root(UnixTime::now()).ok()?;
+        subject(root).filter(|(name, _)| name.ends_with(MYSQL_CA_SUFFIX))?;
+        self.chain(server.chain.first()?, root).ok()
     }
 
-    fn chain(&self, own: &CertificateDer<'_>, root: &CertificateDer<'_>) -> io::Result<String> {
+    fn chain(&self, leaf: &CertificateDer<'_>, root: &CertificateDer<'_>) -> io::Result<String> {
         let (name, key) = subject(root).ok_or_else(|| io::Error::other("cannot read the member's CA"))?;
         let mut params = ca_params(&name, 0);
         params.use_authority_key_identifier_extension = true;
         let cross_signed = params.signed_by(&key, &self.authority.issuer).map_err(io::Error::other)?;
         // OpenSSL follows the first issuer that matches, so the self-signed one comes last.
-        Ok([text(own), text(cross_signed.der()), text(root)].concat())
+        Ok([to_pem(leaf), to_pem(cross_signed.der()), to_pem(root)].concat())
     }
 }
 
@@ -132,17 +114,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_accept_every_member_and_replicas_only_the_one_they_expect() {
+    fn clients_accept_every_member_but_replicas_only_the_expected_one() {
         let ca = DatabaseCa::generate().unwrap();
-        let members = [Authority::fleeting().unwrap(), Authority::fleeting().unwrap()];
+        let members = [Authority::ephemeral().unwrap(), Authority::ephemeral().unwrap()];
         for (member, other) in [(&members[0], &members[1]), (&members[1], &members[0])] {
             let issued = ca.endorse(member.issue(&[], Duration::from_secs(3600)).unwrap()).unwrap();
-            let shown = Shown { chain: CertificateDer::pem_slice_iter(issued.chain.as_bytes()).flatten().collect() };
-            assert!(ca.verifies(&shown) && !DatabaseCa::generate().unwrap().verifies(&shown));
-            assert_eq!(shown.judge("db").anchors, member.certificate());
+            let server = ServerChain { chain: CertificateDer::pem_slice_iter(issued.chain.as_bytes()).flatten().collect() };
+            assert!(ca.verifies(&server) && !DatabaseCa::generate().unwrap().verifies(&server));
+            assert_eq!(server.identity("db").anchors, member.certificate());
             let other = CertificateDer::from_pem_slice(other.certificate().as_bytes()).unwrap();
-            assert!(vouches(&other, &shown.chain[0], &shown.chain[1..], UnixTime::now()).is_err());
-            assert_eq!(ca.endorse_generated(&shown), None, "MySQL did not generate it");
+            assert!(verify_chain(&other, &server.chain[0], &server.chain[1..], UnixTime::now()).is_err());
+            assert_eq!(ca.endorse_generated(&server), None, "MySQL did not generate it");
         }
     }
 }

@@ -11,13 +11,13 @@ pub(crate) const POSTGRES_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xD2, 0x16, 0x2F
 
 /// A greeting, or a request for TLS, is much shorter.
 const PACKET_MAX: usize = 4096;
-/// In a greeting: the server speaks TLS.
-const SPEAKS_TLS: u16 = 0x0800;
+/// The capability flag for TLS in the server's greeting.
+const CLIENT_SSL: u16 = 0x0800;
 /// Long passwords, protocol 4.1, TLS, authentication by plugins.
-const FLAGS: u32 = 0x0008_8A01;
+const CAPABILITIES: u32 = 0x0008_8A01;
 
-/// Asks for TLS, and tells whether the server speaks it.
-pub(super) async fn ask(kind: EngineKind, stream: &mut TcpStream) -> io::Result<bool> {
+/// Returns whether the server supports TLS.
+pub(super) async fn request_tls(kind: EngineKind, stream: &mut TcpStream) -> io::Result<bool> {
     if kind == EngineKind::Postgres {
         stream.write_all(&POSTGRES_REQUEST).await?;
         return match stream.read_u8().await? {
@@ -26,12 +26,12 @@ pub(super) async fn ask(kind: EngineKind, stream: &mut TcpStream) -> io::Result<
             _ => Err(io::Error::other("it is not a PostgreSQL server, or accepts no connections")),
         };
     }
-    if !offers_tls(&packet(stream).await?)? {
+    if !offers_tls(&read_packet(stream).await?)? {
         return Ok(false);
     }
     let mut request = [0; 36];
     request[..4].copy_from_slice(&[32, 0, 0, 1]);
-    request[4..8].copy_from_slice(&FLAGS.to_le_bytes());
+    request[4..8].copy_from_slice(&CAPABILITIES.to_le_bytes());
     request[8..12].copy_from_slice(&0x0100_0000_u32.to_le_bytes());
     request[12] = 45;
     stream.write_all(&request).await?;
@@ -39,7 +39,7 @@ pub(super) async fn ask(kind: EngineKind, stream: &mut TcpStream) -> io::Result<
 }
 
 /// One packet of MySQL's protocol, with its header.
-pub(super) async fn packet(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+pub(super) async fn read_packet(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut header = [0; 4];
     stream.read_exact(&mut header).await?;
     let length = usize::from(header[0]) | (usize::from(header[1]) << 8) | (usize::from(header[2]) << 16);
@@ -52,17 +52,16 @@ pub(super) async fn packet(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     Ok(packet)
 }
 
-/// Whether a greeting says that the server speaks TLS.
 pub(super) fn offers_tls(greeting: &[u8]) -> io::Result<bool> {
     let payload = greeting.get(4..).unwrap_or_default();
     if payload.first() == Some(&0xFF) {
-        let words = String::from_utf8_lossy(payload.get(3..).unwrap_or_default()).into_owned();
-        return Err(io::Error::other(format!("it accepts no connections: {words}")));
+        let message = String::from_utf8_lossy(payload.get(3..).unwrap_or_default()).into_owned();
+        return Err(io::Error::other(format!("it accepts no connections: {message}")));
     }
-    // Protocol and version, a zero; the thread (4), half of the challenge (8), a zero.
+    // The flags follow the protocol, the version, a zero, the thread ID (4), half of the challenge (8) and a zero.
     let end = payload.iter().position(|byte| *byte == 0).filter(|_| payload.first() == Some(&10));
     match end.and_then(|end| payload.get(end + 14..end + 16)) {
-        Some(flags) => Ok(u16::from_le_bytes([flags[0], flags[1]]) & SPEAKS_TLS != 0),
+        Some(flags) => Ok(u16::from_le_bytes([flags[0], flags[1]]) & CLIENT_SSL != 0),
         None => Err(io::Error::other("it is not a MySQL or MariaDB server")),
     }
 }
@@ -72,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_greeting_tells_whether_the_server_speaks_tls() {
+    fn tls_support_is_read_from_the_greeting() {
         let greeting = |flags: u16| {
             let mut packet = b"\x4a\0\0\0\x0a8.4.6\0\x08\0\0\0challeng\0".to_vec();
             packet.extend(flags.to_le_bytes());

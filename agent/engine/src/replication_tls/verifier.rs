@@ -7,44 +7,44 @@ use rustls::crypto::{self, CryptoProvider};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
-/// Whom.
+/// Which server certificates a client accepts.
 #[derive(Clone, Debug)]
 pub(super) enum TrustPolicy {
-    /// Whoever answers: to look at what it shows.
-    Anybody,
-    /// A server with a certificate of these.
+    /// Any certificate, for example to inspect it.
+    Any,
+    /// A certificate that one of these trust anchors verifies.
     Anchors(Vec<CertificateDer<'static>>),
-    /// The server with this certificate, whoever has signed it and for how long.
-    One(CertificateDer<'static>),
+    /// Exactly this certificate, regardless of its issuer and expiry.
+    Pinned(CertificateDer<'static>),
 }
 
 #[derive(Debug)]
 struct Verifier {
-    believes: TrustPolicy,
+    policy: TrustPolicy,
     provider: Arc<CryptoProvider>,
 }
 
-/// A client that does. The server's name counts for nothing.
-pub(super) fn client(believes: TrustPolicy) -> Result<Arc<ClientConfig>, Error> {
+/// A client configuration that enforces `policy` and ignores the server's name.
+pub(super) fn client_config(policy: TrustPolicy) -> Result<Arc<ClientConfig>, Error> {
     let provider = Arc::new(crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
-    let verifier = Arc::new(Verifier { believes, provider });
+    let verifier = Arc::new(Verifier { policy, provider });
     Ok(Arc::new(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()))
 }
 
-/// Whether `anchor` vouches for the certificate of a server, now.
-pub(super) fn vouches(
+/// Verifies a server certificate against `anchor`.
+pub(super) fn verify_chain(
     anchor: &CertificateDer<'_>,
-    own: &CertificateDer<'_>,
-    others: &[CertificateDer<'_>],
+    leaf: &CertificateDer<'_>,
+    issuers: &[CertificateDer<'_>],
     now: UnixTime,
 ) -> Result<(), webpki::Error> {
     let algorithms = crypto::ring::default_provider().signature_verification_algorithms.all;
     let anchors = [webpki::anchor_from_trusted_cert(anchor)?];
-    let parsed = webpki::EndEntityCert::try_from(own)?;
-    match parsed.verify_for_usage(algorithms, &anchors, others, now, webpki::KeyUsage::server_auth(), None, None) {
-        // Made by hand, as its own CA.
-        Err(webpki::Error::CaUsedAsEndEntity) if own == anchor => Ok(()),
+    let parsed = webpki::EndEntityCert::try_from(leaf)?;
+    match parsed.verify_for_usage(algorithms, &anchors, issuers, now, webpki::KeyUsage::server_auth(), None, None) {
+        // A manually created certificate that is its own CA.
+        Err(webpki::Error::CaUsedAsEndEntity) if leaf == anchor => Ok(()),
         result => result.map(drop),
     }
 }
@@ -52,18 +52,18 @@ pub(super) fn vouches(
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        leaf: &CertificateDer<'_>,
+        issuers: &[CertificateDer<'_>],
         _name: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let believed = match &self.believes {
-            TrustPolicy::Anybody => true,
-            TrustPolicy::Anchors(anchors) => anchors.iter().any(|anchor| vouches(anchor, own, others, now).is_ok()),
-            TrustPolicy::One(known) => known == own,
+        let is_trusted = match &self.policy {
+            TrustPolicy::Any => true,
+            TrustPolicy::Anchors(anchors) => anchors.iter().any(|anchor| verify_chain(anchor, leaf, issuers, now).is_ok()),
+            TrustPolicy::Pinned(pinned) => pinned == leaf,
         };
-        match believed {
+        match is_trusted {
             true => Ok(ServerCertVerified::assertion()),
             false => Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)),
         }
@@ -72,14 +72,14 @@ impl ServerCertVerifier for Verifier {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        match self.believes {
-            // Also a certificate of a form that could not be verified.
-            TrustPolicy::Anybody => Ok(HandshakeSignatureValid::assertion()),
-            TrustPolicy::Anchors(_) | TrustPolicy::One(_) => {
-                crypto::verify_tls12_signature(message, own, signed, &self.provider.signature_verification_algorithms)
+        match self.policy {
+            // Also accepts a certificate whose format cannot be verified.
+            TrustPolicy::Any => Ok(HandshakeSignatureValid::assertion()),
+            TrustPolicy::Anchors(_) | TrustPolicy::Pinned(_) => {
+                crypto::verify_tls12_signature(message, leaf, signed, &self.provider.signature_verification_algorithms)
             }
         }
     }
@@ -87,13 +87,13 @@ impl ServerCertVerifier for Verifier {
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        own: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        match self.believes {
-            TrustPolicy::Anybody => Ok(HandshakeSignatureValid::assertion()),
-            TrustPolicy::Anchors(_) | TrustPolicy::One(_) => {
-                crypto::verify_tls13_signature(message, own, signed, &self.provider.signature_verification_algorithms)
+        match self.policy {
+            TrustPolicy::Any => Ok(HandshakeSignatureValid::assertion()),
+            TrustPolicy::Anchors(_) | TrustPolicy::Pinned(_) => {
+                crypto::verify_tls13_signature(message, leaf, signed, &self.provider.signature_verification_algorithms)
             }
         }
     }

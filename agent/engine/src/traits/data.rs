@@ -7,7 +7,8 @@ use regent_core::MemberId;
 use regent_supervisor::protocol::Job;
 
 use crate::{
-    Donor, EngineError, ExternalServer, Heritage, Host, MajorUpgrade, PartialRestore, Place, Stored, TemporaryOps, postgres,
+    ArchivedLog, Donor, EngineError, ExternalServer, Host, MajorUpgrade, PartialRestore, SourceEndpoint, SourceProfile,
+    TemporaryOps, postgres,
 };
 
 /// Copies a data directory between members.
@@ -31,7 +32,7 @@ pub trait Reclone: Send + Sync {
     ///
     /// # Errors
     /// The server cannot be a donor now.
-    async fn donates(&self, begins: bool, deadline: Duration) -> Result<(), EngineError>;
+    async fn donates(&self, is_starting: bool, deadline: Duration) -> Result<(), EngineError>;
 
     /// Fails if the last [`Reclone::donation`] job succeeded, but concurrent DDL has made its output incomplete.
     async fn check_donation(&self, _deadline: Duration) -> Result<(), EngineError> {
@@ -56,7 +57,7 @@ pub trait Backup: Send + Sync {
     ///
     /// # Errors
     /// As [`crate::traits::Health::status`]. Retry.
-    async fn keep_log(&self, stored: Option<&Stored>, deadline: Duration) -> Result<(), EngineError>;
+    async fn keep_log(&self, archived: Option<&ArchivedLog>, deadline: Duration) -> Result<(), EngineError>;
 }
 
 /// Takes over data that Regent did not create.
@@ -67,17 +68,14 @@ pub trait Import: Send + Sync {
     ///
     /// # Errors
     /// The server does not start with these parameters (the error quotes it), or rejected a statement.
-    async fn adopt(&self, host: &dyn Host, members: &[MemberId], old: &Heritage) -> Result<(), EngineError>;
+    async fn adopt(&self, host: &dyn Host, members: &[MemberId], original: &SourceProfile) -> Result<(), EngineError>;
 
     /// Removes what [`Import::adopt`] created, for a rollback to the old server. Leaves the server stopped.
-    ///
-    /// # Errors
-    /// As [`crate::traits::Import::adopt`].
-    async fn give_back(&self, host: &dyn Host, old: &Heritage) -> Result<(), EngineError>;
+    async fn give_back(&self, host: &dyn Host, original: &SourceProfile) -> Result<(), EngineError>;
 
     /// The external primary that this cluster is a standby of. `None` if unsupported.
-    fn outside(&self, place: &Place) -> Option<Box<dyn ExternalServer>>;
+    fn outside(&self, source: &SourceEndpoint) -> Option<Box<dyn ExternalServer>>;
 
     /// The source server that the cluster with this id follows by logical replication. `None` if unsupported.
-    fn logical(&self, place: &Place, cluster_id: &str) -> Option<postgres::Logical>;
+    fn logical(&self, source: &SourceEndpoint, cluster_id: &str) -> Option<postgres::LogicalMigration>;
 }

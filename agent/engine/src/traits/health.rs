@@ -46,10 +46,7 @@ pub trait Health: Send + Sync {
 
     /// Reads the server's counters for monitoring. With `sizes`, also reads each database's size on disk, which is more
     /// expensive.
-    ///
-    /// # Errors
-    /// As [`crate::traits::Health::status`].
-    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::Counts, EngineError>;
+    async fn counts(&self, sizes: bool, deadline: Duration) -> Result<regent_core::counts::ServerCounters, EngineError>;
 
     /// A sampler of the server's activity. It connects on first use.
     fn profiler(&self) -> Box<dyn Profiler>;

@@ -23,12 +23,12 @@ pub trait Lifecycle: Send + Sync {
     /// The request that starts the server on the existing files: read-only, detached and closed to clients.
     fn start(&self) -> Start;
 
-    /// Starts the server with `start` while another member is primary at position `successor`. MySQL and MariaDB first discard
+    /// Starts the server with `start` while another member is primary at position `primary`. MySQL and MariaDB first discard
     /// local transactions beyond it, if possible. Those were never acknowledged, and would force a reclone.
     ///
     /// # Errors
     /// The supervisor refused.
-    async fn start_behind(&self, host: &dyn Host, start: Start, successor: &Position) -> Result<(), EngineError>;
+    async fn start_behind(&self, host: &dyn Host, start: Start, primary: &Position) -> Result<(), EngineError>;
 
     /// The shutdown mode for a fenced server or a replica.
     fn stop_mode(&self) -> StopMode;
@@ -41,9 +41,6 @@ pub trait Lifecycle: Send + Sync {
     async fn initialise(&self, host: &dyn Host, members: &[MemberId]) -> Result<(), EngineError>;
 
     /// Reads the final position of a *stopped* server (PostgreSQL, after a clean shutdown). `None` if it cannot be read offline.
-    ///
-    /// # Errors
-    /// The tool failed.
     async fn stopped_position(&self, host: &dyn Host) -> Result<Option<Position>, EngineError>;
 
     /// Recovers state that the server would otherwise lose. Called once after each start, before any other request.
@@ -59,8 +56,5 @@ pub trait Lifecycle: Send + Sync {
     fn disconnect(&self);
 
     /// Prepares a fast shutdown: runs `CHECKPOINT` (PostgreSQL) or starts flushing dirty pages. Harmless, but may be slow.
-    ///
-    /// # Errors
-    /// As [`crate::traits::Health::status`].
     async fn prepare_stop(&self, deadline: Duration) -> Result<(), EngineError>;
 }

@@ -11,7 +11,7 @@ use crate::{Donor, EngineError, Host, postgres};
 #[async_trait]
 pub trait WalRecovery: Send + Sync {
     /// Records the last output of a failed start, so that the next [`crate::traits::Lifecycle::start`] can adapt to it.
-    fn heed(&self, last_words: &str);
+    fn heed(&self, output: &str);
 
     /// Helps a starting server that needs more WAL before it accepts connections. Called repeatedly until it does.
     ///
@@ -52,7 +52,7 @@ pub trait WalRetention: Send + Sync {
     ///
     /// # Errors
     /// The state is unknown. Retry.
-    async fn tend_archive(&self, host: &dyn Host, deadline: Duration) -> Result<postgres::Archiving, EngineError>;
+    async fn tend_archive(&self, host: &dyn Host, deadline: Duration) -> Result<postgres::ArchiveReport, EngineError>;
 
     /// Sets whether the server writes the WAL that CDC consumers need, from its next start.
     fn want_changes(&self, wanted: bool);
@@ -62,7 +62,7 @@ pub trait WalRetention: Send + Sync {
     ///
     /// # Errors
     /// The state is unknown. Retry.
-    async fn changes(&self, deadline: Duration) -> Result<Option<postgres::Changes>, EngineError>;
+    async fn changes(&self, deadline: Duration) -> Result<Option<postgres::CdcHealth>, EngineError>;
 
     /// Records the free bytes on the data volume, which limit the WAL that a primary retains for a clone.
     fn note_room(&self, free_bytes: u64);
@@ -80,7 +80,7 @@ pub trait ClientControl: Send + Sync {
     ///
     /// # Errors
     /// The state is unknown. Retry.
-    async fn tend_clients(&self, host: &dyn Host, deadline: Duration) -> Result<postgres::Admission, EngineError>;
+    async fn tend_clients(&self, host: &dyn Host, deadline: Duration) -> Result<postgres::ClientRulesStatus, EngineError>;
 
     /// Ends the sessions of clients whose host is unreachable.
     ///
@@ -97,12 +97,12 @@ pub trait BinlogReplication: Send + Sync {
         None
     }
 
-    /// Makes connection slots available on this primary for `outside` disconnected replicas, because clients may have taken them
+    /// Makes connection slots available on this primary for `replicas` disconnected replicas, because clients may have taken them
     /// all. 0 restores the user's connection limit.
     ///
     /// # Errors
     /// As [`crate::traits::Health::status`]. Retry.
-    async fn keep_places(&self, outside: usize, deadline: Duration) -> Result<(), EngineError>;
+    async fn keep_places(&self, replicas: usize, deadline: Duration) -> Result<(), EngineError>;
 
     /// Delays each group commit by `delay`. Zero restores the user's setting.
     ///
@@ -113,15 +113,12 @@ pub trait BinlogReplication: Send + Sync {
     /// On a primary: records which scheduled events are disabled, so that promotions and restores leave them disabled.
     ///
     /// # Errors
-    /// As [`crate::traits::Health::status`]. A write that is late goes on.
+    /// As [`crate::traits::Health::status`]. A write that times out keeps running.
     async fn record_events(&self, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Removes server state that an older agent would not repair, in case of a downgrade. If `runs_on`, a replica keeps
+    /// Removes server state that an older agent would not repair, in case of a downgrade. If `keeps_running`, a replica keeps
     /// replicating from a member. Otherwise the server is about to be stopped.
-    ///
-    /// # Errors
-    /// As [`crate::traits::Health::status`].
-    async fn hand_on(&self, runs_on: bool, deadline: Duration) -> Result<(), EngineError>;
+    async fn hand_on(&self, keeps_running: bool, deadline: Duration) -> Result<(), EngineError>;
 }
 
 /// Reconciles errant transactions that changed no data ([`regent_core::errant`]).
@@ -147,8 +144,5 @@ pub trait ErrantTransactions: Send + Sync {
 pub trait ProxyProtocol: Send + Sync {
     /// Checks whether the server of `member` at this host and port accepts the PROXY protocol from this member's router
     /// (`proxy_protocol_networks`).
-    ///
-    /// # Errors
-    /// As [`crate::traits::Health::status`].
     async fn takes_origins(&self, member: MemberId, at: (&str, u16), deadline: Duration) -> Result<bool, EngineError>;
 }

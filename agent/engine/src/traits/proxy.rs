@@ -13,29 +13,17 @@ use crate::EngineError;
 #[async_trait]
 pub trait ProxyLookups: Send + Sync {
     /// The verifiers that a login of `user` by `method` may match.
-    ///
-    /// # Errors
-    /// As [`crate::traits::Health::status`].
     async fn verifiers(&self, user: &str, method: Method, deadline: Duration) -> Result<Vec<Verifier>, EngineError>;
 
     /// The hosts from which each account may log in. Empty on PostgreSQL, where accounts have no host.
-    ///
-    /// # Errors
-    /// As [`crate::traits::Health::status`].
     async fn account_rules(&self, _deadline: Duration) -> Result<Vec<Rule>, EngineError> {
         Ok(Vec::new())
     }
 
     /// The names of each session's user variables. `None` except on MySQL, where a session cannot list its own.
-    ///
-    /// # Errors
-    /// As [`crate::traits::Health::status`].
     async fn user_variables(&self, deadline: Duration) -> Result<Option<UserVariables>, EngineError>;
 
     /// The routines, triggers, views and sequences of all databases. `None` on PostgreSQL, where a session can read them itself.
-    ///
-    /// # Errors
-    /// As [`crate::traits::Health::status`].
     async fn stored_programs(&self, _deadline: Duration) -> Result<Option<Vec<Definition>>, EngineError> {
         Ok(None)
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use regent_core::{MemberId, Position};
 
-use crate::{Attached, Demoted, EngineError, Held, Host, SyncRule, Upstream, Writer};
+use crate::{Attached, Demoted, EngineError, FrozenState, Host, SyncRule, Upstream, Writer};
 
 /// Changes the role of the server in a failover or a switchover.
 #[async_trait]
@@ -13,13 +13,13 @@ pub trait Replication: Send + Sync {
     /// Stops receiving, even across a server restart, and returns the position held: received or executed, and retained after a
     /// restart.
     ///
-    /// With `reach`, it first receives up to that position, or until the deadline leaves only enough time for the remaining
+    /// With `target`, it first receives up to that position, or until the deadline leaves only enough time for the remaining
     /// steps. MariaDB first drains its applier, and PostgreSQL replays its local WAL. Also works on a former primary that was
     /// restarted detached, and on a server that never replicated.
     ///
     /// # Errors
     /// The receiver could not be stopped. The caller must assume nothing.
-    async fn freeze(&self, host: &dyn Host, reach: Option<&Position>, deadline: Duration) -> Result<Held, EngineError>;
+    async fn freeze(&self, host: &dyn Host, target: Option<&Position>, deadline: Duration) -> Result<FrozenState, EngineError>;
 
     /// Replicates from `upstream`, whose history must contain the local one, and prepares for a later promotion. A repeated call
     /// applies changed flags, restarting the receiver if necessary.
@@ -66,9 +66,6 @@ pub trait Replication: Send + Sync {
     async fn soft_fence(&self, deadline: Duration) -> Result<(), EngineError>;
 
     /// Allows or blocks read-only clients on a replica that is known to be on the current history.
-    ///
-    /// # Errors
-    /// The server did not apply the change.
     async fn admit_clients(&self, open: bool, deadline: Duration) -> Result<(), EngineError>;
 
     /// Closes the TCP sessions of clients on a read-only server, including those of privileged accounts. Does nothing on a
@@ -80,23 +77,14 @@ pub trait Replication: Send + Sync {
 
     /// Closes the client sessions that could make [`Replication::demote`] refuse, and spares those that are committing. PostgreSQL
     /// never refuses.
-    ///
-    /// # Errors
-    /// As [`crate::traits::Health::status`].
     async fn close_blockers(&self, _deadline: Duration) -> Result<(), EngineError> {
         Ok(())
     }
 
     /// The writers that [`Replication::demote`] would wait for now.
-    ///
-    /// # Errors
-    /// As [`crate::traits::Health::status`].
     async fn writers(&self, deadline: Duration) -> Result<Vec<Writer>, EngineError>;
 
     /// The client sessions that probably block replay on this replica. Empty if it waits for none.
-    ///
-    /// # Errors
-    /// As [`crate::traits::Health::status`].
     async fn replay_blockers(&self, deadline: Duration) -> Result<Vec<String>, EngineError>;
 }
 
@@ -104,9 +92,6 @@ pub trait Replication: Send + Sync {
 #[async_trait]
 pub trait SyncReplication: Send + Sync {
     /// The replicas that are attached now.
-    ///
-    /// # Errors
-    /// As [`crate::traits::Health::status`].
     async fn attached(&self, deadline: Duration) -> Result<Vec<Attached>, EngineError>;
 
     /// Enforces the rule for all later commits. `SyncRule::none()` releases waiting commits.
@@ -131,9 +116,6 @@ pub trait SyncReplication: Send + Sync {
     /// It may still acknowledge.
     async fn exclude(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError>;
 
-    /// Lets the member's server attach again (creates its account where it has none).
-    ///
-    /// # Errors
-    /// It cannot attach.
+    /// Lets the member's server attach again, and creates its account if it is missing.
     async fn include(&self, member: MemberId, deadline: Duration) -> Result<(), EngineError>;
 }

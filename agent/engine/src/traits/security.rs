@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::{Certificate, EngineError, Host, Passwords, Renewal, ReplicationTls, Secret, Shown, UserAccounts};
+use crate::{Certificate, EngineError, Host, PasswordReset, Passwords, ReplicationTls, Secret, ServerChain, UserAccounts};
 
 /// Changes the passwords of database accounts.
 pub trait Accounts: Send + Sync {
     /// The one-time start that resets the server's passwords to the configured ones. Only for data that are known to belong to
     /// this cluster and whose passwords are lost.
     ///
-    /// `made` is the generated application password. User accounts configured with it are reset too. Others are unchanged.
-    fn renew(&self, made: &Secret) -> Renewal;
+    /// `generated` is the generated application password. User accounts configured with it are reset too. Others are unchanged.
+    fn renew(&self, generated: &Secret) -> PasswordReset;
 
     /// Online password rotation for Regent's accounts.
     fn passwords(&self) -> &dyn Passwords;
@@ -28,11 +28,11 @@ pub trait Tls: Send + Sync {
     fn wire(&self) -> &ReplicationTls;
 
     /// Reads the certificate that the server presents. If the user has not configured TLS, switches it to the member's own
-    /// ([`ReplicationTls::certify`]), where that needs no restart (PostgreSQL).
+    /// ([`ReplicationTls::set_certificate`]), where that needs no restart (PostgreSQL).
     ///
     /// # Errors
     /// The state is unknown. Retry.
-    async fn shown(&self, host: &dyn Host, deadline: Duration) -> Result<Shown, EngineError>;
+    async fn shown(&self, host: &dyn Host, deadline: Duration) -> Result<ServerChain, EngineError>;
 
     /// Installs a new member certificate on the running server, without interruption. MySQL generates its own.
     ///
@@ -50,5 +50,5 @@ pub trait Tls: Send + Sync {
     ///
     /// # Errors
     /// The previous setting may still apply.
-    async fn demand_tls(&self, host: &dyn Host, demand: bool, deadline: Duration) -> Result<(), EngineError>;
+    async fn demand_tls(&self, host: &dyn Host, required: bool, deadline: Duration) -> Result<(), EngineError>;
 }

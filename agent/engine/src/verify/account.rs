@@ -22,41 +22,41 @@ pub(super) struct CheckAccount {
     kind: EngineKind,
     pub(super) admin: Target,
     setup: String,
-    kept: Mutex<Option<Arc<PersistentConnection>>>,
+    cached: Mutex<Option<Arc<PersistentConnection>>>,
 }
 
 impl CheckAccount {
     /// `setup` runs in each session of the account.
     pub(super) fn new(kind: EngineKind, admin: Target, setup: String) -> Self {
-        Self { kind, admin, setup, kept: Mutex::default() }
+        Self { kind, admin, setup, cached: Mutex::default() }
     }
 
     pub(super) fn disconnect(&self) {
-        *self.kept.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.cached.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     /// Creates the account if its login is refused.
     pub(super) async fn connection(&self, call: &Call) -> Result<Arc<PersistentConnection>, EngineError> {
-        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if let Some(kept) = kept
-            && kept.lock(call).await.is_ok()
+        let cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(cached) = cached
+            && cached.lock(call).await.is_ok()
         {
-            return Ok(kept);
+            return Ok(cached);
         }
         // This login also finds out which password is current.
         let mut admin = self.admin.connect(call).await?;
         let password = Secret::new(self.admin.password().reveal());
         let target = self.admin.for_user(ACCOUNT, &password).with_setup(&self.setup);
         let connection = Arc::new(PersistentConnection::new(target.with_setup("SET SESSION TRANSACTION READ ONLY")));
-        // The server answers an unknown account with a random authentication method, so the error does not tell.
+        // The server answers an unknown account with a random authentication method, so the error does not show that it is missing.
         let find = format!("SELECT 1 FROM mysql.user WHERE user = '{ACCOUNT}' AND host = '127.0.0.1'");
         let is_missing = admin.row(call, &find).await?.is_none();
         match connection.lock(call).await.map(drop) {
             Err(refused) if is_missing || LOGIN_REFUSED.contains(&refused.number) => {
                 let create = match self.kind {
-                    EngineKind::Mariadb => on_mariadb(&password),
+                    EngineKind::Mariadb => mariadb_create_sql(&password),
                     _ if admin.row(call, MYSQL_CAN_COMMIT).await?.is_some_and(|row| row.flag("can")) => {
-                        crate::mysql::check_account(&password).join("; ")
+                        crate::mysql::check_account_sql(&password).join("; ")
                     }
                     _ => return Err(waits_for_account(&refused.error)),
                 };
@@ -65,13 +65,14 @@ impl CheckAccount {
             }
             other => other?,
         }
-        *self.kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&connection));
+        *self.cached.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&connection));
         Ok(connection)
     }
 }
 
-/// Each member creates its own, outside the binlog. No password policy can refuse a row. Access bit 1 is `SELECT`.
-fn on_mariadb(password: &Secret) -> String {
+/// Each member creates the account locally, outside the binlog. Writing the row directly avoids password policies. Access bit 1
+/// is `SELECT`.
+fn mariadb_create_sql(password: &Secret) -> String {
     format!(
         "SET SESSION sql_log_bin = 0; REPLACE INTO mysql.global_priv (Host, User, Priv) VALUES ('127.0.0.1', '{ACCOUNT}', \
          JSON_OBJECT('access', 1, 'password_lifetime', 0, 'plugin', 'mysql_native_password', 'authentication_string', '{}')); \

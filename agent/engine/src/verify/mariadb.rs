@@ -5,53 +5,51 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use regent_core::EngineKind;
-use regent_core::verify::{Look, Piece, Table, Tables};
+use regent_core::verify::{ChunkRead, Table, TableChunk, Tables};
 
-use super::family::Family;
-use super::{Contents, LOOK_AGAIN};
+use super::mysql_family::TableReader;
+use super::{Contents, POLL_INTERVAL};
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::session::{Call, Row, Session, Target, literal};
 
-/// Reads a MariaDB server.
-pub(crate) struct Mariadb(Family);
+pub(crate) struct Mariadb(TableReader);
 
-/// A place in the binlog: the number of its file, and the offset.
+/// The number of a binlog file, and an offset in it.
 type BinlogOffset = (u64, u64);
-
-// === impl Mariadb ===
 
 impl Mariadb {
     /// `target`: the agent's own port and account.
     pub(crate) fn new(target: Target) -> Self {
-        let limit = |limit: Duration| format!("SET SESSION max_statement_time = {}", limit.as_secs_f64());
-        Self(Family::new(EngineKind::Mariadb, target, limit, "@@GLOBAL.gtid_current_pos"))
+        let timeout = |timeout: Duration| format!("SET SESSION max_statement_time = {}", timeout.as_secs_f64());
+        Self(TableReader::new(EngineKind::Mariadb, target, timeout, "@@GLOBAL.gtid_current_pos"))
     }
 
-    /// Up to where the binlog is written, and up to where its transactions are seen.
-    async fn places(admin: &mut Session, call: &Call) -> Result<(BinlogOffset, BinlogOffset), EngineError> {
+    /// The end of the binlog, and the offset up to which its transactions are visible.
+    async fn offsets(admin: &mut Session, call: &Call) -> Result<(BinlogOffset, BinlogOffset), EngineError> {
         let rows = admin.rows(call, "SHOW STATUS LIKE 'binlog_snapshot_%'; SHOW MASTER STATUS").await?;
         let value = |name: &str| {
             let row = rows.iter().find(|row| row.text("Variable_name").eq_ignore_ascii_case(name));
             row.map(|row| row.text("Value").to_owned()).unwrap_or_default()
         };
-        let seen = place(&value("binlog_snapshot_file"), &value("binlog_snapshot_position"));
-        let end = rows.iter().find(|row| row.has("File")).and_then(|row: &Row| place(row.text("File"), row.text("Position")));
-        end.zip(seen).ok_or_else(|| call.error(Fault::Refused, "the server writes no binlog"))
+        let visible = parse_offset(&value("binlog_snapshot_file"), &value("binlog_snapshot_position"));
+        let end =
+            rows.iter().find(|row| row.has("File")).and_then(|row: &Row| parse_offset(row.text("File"), row.text("Position")));
+        end.zip(visible).ok_or_else(|| call.error(Fault::Refused, "the server writes no binlog"))
     }
 }
 
-fn place(file: &str, offset: &str) -> Option<BinlogOffset> {
+fn parse_offset(file: &str, offset: &str) -> Option<BinlogOffset> {
     Some((file.rsplit('.').next()?.parse().ok()?, offset.parse().ok()?))
 }
 
 #[async_trait]
 impl Contents for Mariadb {
-    async fn tables(&self, after: Option<&Table>, most: usize, deadline: Duration) -> Result<Tables, EngineError> {
-        self.0.tables(after, most, deadline).await
+    async fn tables(&self, after: Option<&Table>, limit: usize, deadline: Duration) -> Result<Tables, EngineError> {
+        self.0.tables(after, limit, deadline).await
     }
 
-    async fn look(&self, piece: &Piece, deadline: Duration) -> Result<Look, EngineError> {
-        self.0.look(piece, deadline).await
+    async fn look(&self, chunk: &TableChunk, deadline: Duration) -> Result<ChunkRead, EngineError> {
+        self.0.checksum(chunk, deadline).await
     }
 
     async fn has_applied(&self, position: &str, deadline: Duration) -> Result<bool, EngineError> {
@@ -66,13 +64,13 @@ impl Contents for Mariadb {
     async fn settle(&self, deadline: Duration) -> Result<(), EngineError> {
         let call = Call::new("wait for commits", deadline);
         let mut admin = self.0.account.admin.connect(&call).await?;
-        let (end, mut seen) = Self::places(&mut admin, &call).await?;
-        while seen < end {
-            if call.left() < LOOK_AGAIN {
+        let (end, mut visible) = Self::offsets(&mut admin, &call).await?;
+        while visible < end {
+            if call.remaining() < POLL_INTERVAL {
                 return Err(call.error(Fault::Timeout, "commits wait for an acknowledgement"));
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
-            seen = Self::places(&mut admin, &call).await?.1;
+            tokio::time::sleep(POLL_INTERVAL).await;
+            visible = Self::offsets(&mut admin, &call).await?.1;
         }
         Ok(())
     }

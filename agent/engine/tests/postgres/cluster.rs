@@ -1,4 +1,4 @@
-//! Members with real servers, and writers that remember what was acknowledged.
+//! A test cluster of real PostgreSQL servers, and writers that record their acknowledged commits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use regent_core::{EngineKind, MemberId, Position};
 use regent_engine::config::Application;
-use regent_engine::{Config, Donor, Engine, Fault, Held, Host as _, Postgres, Secret, SyncRule, Upstream};
-use regent_supervisor::protocol::{Ask, Done, StopMode};
+use regent_engine::{Config, Donor, Engine, Fault, FrozenState, Host as _, Postgres, Secret, SyncRule, Upstream};
+use regent_supervisor::protocol::{Rpc, RpcReply, StopMode};
 use regent_testkit::assert_in_time;
 use rustix::process::{Pid, Signal, kill_process};
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
@@ -16,8 +16,8 @@ use sqlx::{ConnectOptions as _, Row as _};
 use tokio_util::sync::CancellationToken;
 
 use super::support::ports::Ports;
-use super::support::wait::{LONG, until};
-use super::support::wired::introduce;
+use super::support::tls::share_certificate;
+use super::support::wait::{TIMEOUT, until};
 use super::support::{TestDir, TestHost};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -37,7 +37,7 @@ pub(crate) struct Cluster {
     pub(crate) _dir: Arc<TestDir>,
 }
 
-/// Writes numbers one by one over connections of its own, and remembers which were acknowledged.
+/// Clients that insert numbers one by one, and record which were acknowledged.
 pub(crate) struct Writers {
     pub(crate) stop: Arc<AtomicBool>,
     pub(crate) port: Arc<AtomicU64>,
@@ -66,14 +66,14 @@ pub(crate) async fn app(port: u16) -> Result<PgConnection, sqlx::Error> {
 pub(crate) async fn login(port: u16, user: &str, password: &str) -> Result<PgConnection, sqlx::Error> {
     let options = PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(port).username(user).password(password);
     let options = options.database("app").ssl_mode(PgSslMode::Disable).disable_statement_logging();
-    tokio::time::timeout(LONG, options.connect()).await.unwrap_or(Err(sqlx::Error::PoolTimedOut))
+    tokio::time::timeout(TIMEOUT, options.connect()).await.unwrap_or(Err(sqlx::Error::PoolTimedOut))
 }
 
 /// Regent's own account.
 pub(crate) async fn superuser(port: u16) -> PgConnection {
     let options = PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(port).username("regent").password("ad'min\\1");
-    let patient = [("statement_timeout", "0"), ("idle_session_timeout", "0"), ("work_mem", "4MB")];
-    let options = options.options(patient).options([("default_transaction_read_only", "off")]);
+    let overrides = [("statement_timeout", "0"), ("idle_session_timeout", "0"), ("work_mem", "4MB")];
+    let options = options.options(overrides).options([("default_transaction_read_only", "off")]);
     options.database("postgres").ssl_mode(PgSslMode::Disable).connect().await.expect("connect as the superuser")
 }
 
@@ -82,13 +82,13 @@ pub(crate) async fn count(port: u16) -> i64 {
     sqlx::raw_sql("SELECT count(*) FROM t").fetch_one(&mut connection).await.expect("count").get_unchecked::<i64, _>(0)
 }
 
-/// Long records, so that the stream breaks in the middle of one. Ends with the server, or after a while.
+/// Writes long WAL records, so that the stream breaks inside one. Stops when the server dies, or after two seconds.
 pub(crate) async fn bulk_write(port: u16) {
     let Ok(mut connection) = app(port).await else { return };
     let sql = "CREATE TABLE IF NOT EXISTS bulk (x text); ALTER TABLE bulk ALTER x SET STORAGE external; \
                INSERT INTO bulk SELECT repeat(md5(random()::text), 200) FROM generate_series(1, 200)";
-    let begun = Instant::now();
-    while begun.elapsed() < SECOND * 2 && sqlx::raw_sql(sql).execute(&mut connection).await.is_ok() {}
+    let started = Instant::now();
+    while started.elapsed() < SECOND * 2 && sqlx::raw_sql(sql).execute(&mut connection).await.is_ok() {}
 }
 
 /// Neither gone nor a zombie.
@@ -101,14 +101,12 @@ pub(crate) fn lsn(position: &Position) -> u64 {
     position.amount()
 }
 
-// === impl Member ===
-
 impl Member {
-    pub(crate) fn rule(&self, acks: u32, all: u64) -> SyncRule {
-        SyncRule { required_acks: acks, others: (1..=all).map(MemberId).filter(|id| *id != self.id).collect() }
+    pub(crate) fn rule(&self, acks: u32, size: u64) -> SyncRule {
+        SyncRule { required_acks: acks, others: (1..=size).map(MemberId).filter(|id| *id != self.id).collect() }
     }
 
-    /// To all processes of the server, its first one before the others.
+    /// Signals the postmaster, and then its children.
     pub(crate) fn signal_tree(&self, signal: Signal) -> Vec<u32> {
         let root = self.host.pid().expect("a running server");
         let mut pids = vec![root];
@@ -131,35 +129,33 @@ impl Member {
     pub(crate) fn kill_tree(&self) {
         let pids = self.signal_tree(Signal::KILL);
         self.host.kill9();
-        // One that was writing ends with its write only, and holds the shared memory until then.
-        let begun = Instant::now();
+        // A process that is writing exits only after the write, and holds the shared memory until then.
+        let started = Instant::now();
         while pids.iter().any(|pid| is_alive(*pid)) {
-            assert_in_time!(begun.elapsed() < LONG, "a process of the server does not end");
+            assert_in_time!(started.elapsed() < TIMEOUT, "a process of the server does not end");
             std::thread::sleep(Duration::from_millis(2));
         }
     }
 
     pub(crate) async fn stop(&self) {
-        let done = self.host.ask(Ask::Stop { how: StopMode::Fast, kill_after_ms: 20_000 }, LONG).await.expect("stop");
-        assert!(matches!(&done, Done::Stopped(Some(exit)) if exit.code == Some(0)), "{done:?}");
+        let done = self.host.ask(Rpc::Stop { how: StopMode::Fast, kill_after_ms: 20_000 }, TIMEOUT).await.expect("stop");
+        assert!(matches!(&done, RpcReply::Stopped(Some(exit)) if exit.code == Some(0)), "{done:?}");
     }
 
-    pub(crate) async fn freeze(&self) -> Held {
-        self.engine.freeze(&self.host, None, LONG).await.expect("freeze")
+    pub(crate) async fn freeze(&self) -> FrozenState {
+        self.engine.freeze(&self.host, None, TIMEOUT).await.expect("freeze")
     }
 }
 
-// === impl Cluster ===
-
 impl Cluster {
-    /// `size` members; the first serves, the others follow and acknowledge; k = 1.
+    /// Starts `size` members. The first is the primary, and its commits wait for one of the others.
     pub(crate) async fn new(name: &str, size: u64) -> Self {
         Self::with(name, size, |_| Vec::new()).await
     }
 
-    /// With more settings of the servers.
+    /// Like `new`, with additional database parameters.
     pub(crate) async fn with(name: &str, size: u64, settings: impl Fn(&TestHost) -> Vec<(String, String)>) -> Self {
-        let (dir, ports) = (TestDir::new(EngineKind::Postgres, name), Ports::take());
+        let (dir, ports) = (TestDir::new(EngineKind::Postgres, name), Ports::reserve());
         let member = |id: u64| {
             let host = TestHost::new(&dir, &format!("m{id}"));
             let port = ports.server(usize::try_from(id - 1).expect("small"));
@@ -172,23 +168,23 @@ impl Cluster {
         let cluster = Self { members, primary: 0, _ports: ports, _dir: Arc::clone(&dir) };
         let first = &cluster.members[0];
         let ids: Vec<MemberId> = cluster.members.iter().map(|m| m.id).collect();
-        let begun = Instant::now();
+        let started = Instant::now();
         first.engine.initialise(&first.host, &ids).await.expect("initialise");
-        let initialised = begun.elapsed();
+        let initialised = started.elapsed();
         first.host.start(&first.engine).await;
-        cluster.introduce(0).await;
+        cluster.publish_tls(0).await;
         first.freeze().await;
-        first.engine.promote(&SyncRule::none(), LONG).await.expect("promote the first");
-        let begun = Instant::now();
+        first.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote the first");
+        let started = Instant::now();
         for id in 1..cluster.members.len() {
-            cluster.copy(id).await;
+            cluster.reclone(id).await;
             cluster.follow(id, true).await;
         }
-        println!("initialised in {initialised:?}, copied and started in {:?}", begun.elapsed());
-        cluster.all_attached(0).await;
+        println!("initialised in {initialised:?}, copied and started in {:?}", started.elapsed());
+        cluster.wait_attached(0).await;
         first
             .engine
-            .set_rule(&first.rule(1.min(u32::try_from(size).expect("small") - 1), size), LONG)
+            .set_rule(&first.rule(1.min(u32::try_from(size).expect("small") - 1), size), TIMEOUT)
             .await
             .expect("set the rule");
         let mut connection = app(first.port).await.expect("connect as the application");
@@ -201,19 +197,19 @@ impl Cluster {
         Donor { member: from.id, host: "127.0.0.1".to_owned(), port: from.port, bytes: None, keeps_log: true, stream: None }
     }
 
-    pub(crate) async fn copy(&self, to: usize) {
+    pub(crate) async fn reclone(&self, to: usize) {
         let (index, to) = (to, &self.members[to]);
         to.engine.reclone(&to.host, &self.donor()).await.expect("copy");
         to.host.swap_in().await;
         to.host.start(&to.engine).await;
-        self.introduce(index).await;
+        self.publish_tls(index).await;
     }
 
-    /// The others learn by what this server is verified.
-    pub(crate) async fn introduce(&self, index: usize) {
+    /// Gives this server's TLS identity to the other members.
+    pub(crate) async fn publish_tls(&self, index: usize) {
         let member = &self.members[index];
         let others = self.members.iter().filter(|other| other.id != member.id);
-        introduce(
+        share_certificate(
             (member.id, &member.engine as &dyn Engine, &member.host),
             others.map(|other| (other.engine.wire(), &other.host)),
         )
@@ -236,16 +232,16 @@ impl Cluster {
         }
     }
 
-    pub(crate) async fn follow(&self, who: usize, acknowledges: bool) {
+    pub(crate) async fn follow(&self, index: usize, acknowledges: bool) {
         let upstream = self.upstream(acknowledges);
-        self.members[who].engine.follow(&upstream, LONG).await.expect("follow");
+        self.members[index].engine.follow(&upstream, TIMEOUT).await.expect("follow");
     }
 
-    /// Waits until all others, except `except`, stream from the primary.
-    pub(crate) async fn all_attached(&self, except: usize) {
-        let wanted = self.members.len() - 1 - except;
+    /// Waits until all replicas but `missing` of them stream from the primary.
+    pub(crate) async fn wait_attached(&self, missing: usize) {
+        let wanted = self.members.len() - 1 - missing;
         until("attached replicas", async || {
-            let attached = self.members[self.primary].engine.attached(LONG).await.expect("attached");
+            let attached = self.members[self.primary].engine.attached(TIMEOUT).await.expect("attached");
             let streaming = attached.iter().filter(|replica| replica.streaming).count();
             if streaming >= wanted { Ok(()) } else { Err(format!("{attached:?}\n{}", self.logs())) }
         })
@@ -256,7 +252,7 @@ impl Cluster {
         self.members.iter().map(|m| format!("--- {}\n{}\n", m.id, m.host.log_tail())).collect()
     }
 
-    pub(crate) fn others(&self) -> Vec<usize> {
+    pub(crate) fn replicas(&self) -> Vec<usize> {
         (0..self.members.len()).filter(|index| *index != self.primary).collect()
     }
 
@@ -264,60 +260,58 @@ impl Cluster {
         self.members.len() as u64
     }
 
-    /// Freezes all others, promotes the furthest, has the rest follow. Milliseconds until it was writable.
+    /// Freezes the replicas, promotes the most advanced one and repoints the rest. Returns the milliseconds until it was writable.
     pub(crate) async fn fail_over(&mut self) -> f64 {
-        let begun = Instant::now();
-        let others = self.others();
-        let answers = futures_util::future::join_all(others.iter().map(|index| self.members[*index].freeze())).await;
-        let best = (0..answers.len()).max_by_key(|index| lsn(&answers[*index].position)).expect("a replica");
-        for answer in &answers {
-            assert!(answers[best].position.contains(&answer.position), "{answers:?}");
+        let started = Instant::now();
+        let others = self.replicas();
+        let states = futures_util::future::join_all(others.iter().map(|index| self.members[*index].freeze())).await;
+        let best = (0..states.len()).max_by_key(|index| lsn(&states[*index].position)).expect("a replica");
+        for state in &states {
+            assert!(states[best].position.contains(&state.position), "{states:?}");
         }
-        let frozen = begun.elapsed();
+        let frozen = started.elapsed();
         self.primary = others[best];
         let member = &self.members[self.primary];
-        member.engine.promote(&member.rule(1, self.size()), LONG).await.expect("promote");
-        let writable = begun.elapsed();
-        let now = member.engine.status(LONG).await.expect("status").position;
-        for answer in &answers {
-            assert!(now.contains(&answer.position), "{now} lacks {}: as a floor it could never be held", answer.position);
+        member.engine.promote(&member.rule(1, self.size()), TIMEOUT).await.expect("promote");
+        let writable = started.elapsed();
+        let now = member.engine.status(TIMEOUT).await.expect("status").position;
+        for state in &states {
+            assert!(now.contains(&state.position), "{now} lacks {}: as a floor it could never be held", state.position);
         }
         for index in others.into_iter().filter(|index| *index != self.primary) {
             let mut upstream = self.upstream(true);
-            upstream.primary_position = Some(self.members[self.primary].engine.status(LONG).await.expect("status").position);
-            self.members[index].engine.follow(&upstream, LONG).await.expect("follow");
+            upstream.primary_position = Some(self.members[self.primary].engine.status(TIMEOUT).await.expect("status").position);
+            self.members[index].engine.follow(&upstream, TIMEOUT).await.expect("follow");
         }
-        self.all_attached(1).await;
-        println!("frozen {frozen:?}, writable {writable:?}, another attached {:?}", begun.elapsed());
+        self.wait_attached(1).await;
+        println!("frozen {frozen:?}, writable {writable:?}, another attached {:?}", started.elapsed());
         writable.as_secs_f64() * 1000.0
     }
 
-    /// Starts a former primary; it follows if its history allows, else is copied anew. Whether it followed.
-    pub(crate) async fn rejoin(&self, who: usize) -> bool {
-        let member = &self.members[who];
+    /// Starts a former primary as a replica. Returns false if it had diverged and was recloned.
+    pub(crate) async fn rejoin(&self, index: usize) -> bool {
+        let member = &self.members[index];
         member.host.start(&member.engine).await;
         let mut upstream = self.upstream(true);
-        upstream.primary_position = Some(self.members[self.primary].engine.status(LONG).await.expect("status").position);
-        match member.engine.follow(&upstream, LONG).await {
+        upstream.primary_position = Some(self.members[self.primary].engine.status(TIMEOUT).await.expect("status").position);
+        match member.engine.follow(&upstream, TIMEOUT).await {
             Ok(()) => true,
             Err(error) => {
                 assert_eq!(error.fault, Fault::Diverged, "{error}");
                 member.stop().await;
-                self.copy(who).await;
-                self.follow(who, true).await;
+                self.reclone(index).await;
+                self.follow(index, true).await;
                 false
             }
         }
     }
 }
 
-// === impl Writers ===
-
 impl Writers {
-    pub(crate) fn new(port: u16, many: i64) -> Self {
+    pub(crate) fn new(port: u16, clients: i64) -> Self {
         let (stop, port) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(u64::from(port))));
         let acknowledged = Arc::new(std::sync::Mutex::new(BTreeSet::new()));
-        let tasks = (0..many)
+        let tasks = (0..clients)
             .map(|writer| {
                 let (stop, port, acknowledged) = (Arc::clone(&stop), Arc::clone(&port), Arc::clone(&acknowledged));
                 let first = i64::try_from(std::time::UNIX_EPOCH.elapsed().expect("a clock").as_micros()).expect("fits") * 100;
@@ -333,7 +327,7 @@ impl Writers {
                             number += 100;
                             let sql = format!("INSERT INTO t VALUES ({number})");
                             let write = sqlx::raw_sql(sqlx::AssertSqlSafe(sql)).execute(&mut connection);
-                            match tokio::time::timeout(LONG, write).await {
+                            match tokio::time::timeout(TIMEOUT, write).await {
                                 Ok(Ok(_)) => acknowledged.lock().expect("lock").insert(number),
                                 _ => break,
                             };
@@ -359,7 +353,7 @@ impl Writers {
         .await;
     }
 
-    /// Ends them and finds every acknowledged number in the database.
+    /// Stops the writers, and asserts that every acknowledged number is in the database.
     pub(crate) async fn verify(self) -> usize {
         self.stop.store(true, Ordering::Relaxed);
         for task in self.tasks {
@@ -367,9 +361,9 @@ impl Writers {
         }
         let mut connection = app(u16::try_from(self.port.load(Ordering::Relaxed)).expect("a port")).await.expect("connect");
         let rows = sqlx::raw_sql("SELECT n FROM t").fetch_all(&mut connection).await.expect("read");
-        let held: BTreeSet<i64> = rows.iter().map(|row| row.get_unchecked::<i64, _>(0)).collect();
+        let stored: BTreeSet<i64> = rows.iter().map(|row| row.get_unchecked::<i64, _>(0)).collect();
         let acknowledged = self.acknowledged.lock().expect("lock");
-        let lost: Vec<&i64> = acknowledged.difference(&held).collect();
+        let lost: Vec<&i64> = acknowledged.difference(&stored).collect();
         assert!(lost.is_empty(), "{} of {} acknowledged writes are lost: {lost:?}", lost.len(), acknowledged.len());
         acknowledged.len()
     }

@@ -1,4 +1,4 @@
-//! The user's scripts of the first start.
+//! The user's init scripts.
 
 use regent_core::{EngineKind, MemberId};
 use regent_engine::{Engine as _, Fault, Postgres, Secret, SyncRule};
@@ -7,17 +7,18 @@ use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use sqlx::{ConnectOptions as _, Row as _};
 
 use super::support::ports::Ports;
-use super::support::wait::LONG;
+use super::support::wait::TIMEOUT;
 use super::support::{TestDir, TestHost, scripts};
 use super::{app, config};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_users_scripts_of_the_first_start_run_as_the_applications_account_with_a_superusers_rights() {
-    let (dir, ports) = (TestDir::new(EngineKind::Postgres, "pg-scripts"), Ports::take());
+async fn init_scripts_run_as_the_application_with_superuser_privileges() {
+    let (dir, ports) = (TestDir::new(EngineKind::Postgres, "pg-scripts"), Ports::reserve());
     let host = TestHost::new(&dir, "m1");
     let mut config = config(&host, MemberId(1), ports.server(0));
     config.root_password = Some(Secret::new("it's root"));
-    config.init_scripts = Some(scripts::folder(&host, &[("10.sql", "CREATE TABLE made (n int);"), ("20-bad.sql", "NONSENSE;")]));
+    config.init_scripts =
+        Some(scripts::script_dir(&host, &[("10.sql", "CREATE TABLE made (n int);"), ("20-bad.sql", "NONSENSE;")]));
     let engine = Postgres::new(config).expect("an engine");
     let failed = engine.initialise(&host, &[MemberId(1)]).await.expect_err("a script fails");
     assert!(failed.fault == Fault::Tool && failed.detail.contains("20-bad.sql"), "{failed}");
@@ -33,11 +34,11 @@ async fn the_users_scripts_of_the_first_start_run_as_the_applications_account_wi
         ("40-own.sh", "#!/bin/bash\npsql -c 'INSERT INTO made VALUES (4)'\n"),
         ("README", "nothing to run"),
     ];
-    scripts::folder(&host, &all);
+    scripts::script_dir(&host, &all);
     engine.initialise(&host, &[MemberId(1)]).await.expect("initialise");
     host.start(&engine).await;
-    engine.freeze(&host, None, LONG).await.expect("freeze");
-    engine.promote(&SyncRule::none(), LONG).await.expect("promote");
+    engine.freeze(&host, None, TIMEOUT).await.expect("freeze");
+    engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     let mut client = app(ports.server(0)).await.expect("connect as the application");
     let sql = "SELECT sum(n)::bigint, (SELECT tableowner::text FROM pg_tables WHERE tablename = 'made'), \
                (SELECT rolsuper FROM pg_roles WHERE rolname = 'app'), (SELECT rolsuper FROM pg_roles WHERE rolname = 'postgres') \
@@ -47,10 +48,10 @@ async fn the_users_scripts_of_the_first_start_run_as_the_applications_account_wi
     assert_eq!((row.get::<bool, _>(2), row.get::<bool, _>(3)), (false, true), "a superuser for the scripts only");
 }
 
-/// What the official image makes of POSTGRES_PASSWORD, POSTGRES_DB and POSTGRES_INITDB_ARGS alone.
+/// Matches the official image when only POSTGRES_PASSWORD, POSTGRES_DB and POSTGRES_INITDB_ARGS are set.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_superusers_password_is_enough_and_the_locale_is_the_users() {
-    let (dir, ports) = (TestDir::new(EngineKind::Postgres, "pg-superuser"), Ports::take());
+async fn superuser_password_suffices_and_initdb_args_set_the_locale() {
+    let (dir, ports) = (TestDir::new(EngineKind::Postgres, "pg-superuser"), Ports::reserve());
     let host = TestHost::new(&dir, "m1");
     let mut config = config(&host, MemberId(1), ports.server(0));
     config.application = None;
@@ -60,12 +61,12 @@ async fn a_superusers_password_is_enough_and_the_locale_is_the_users() {
     let engine = Postgres::new(config).expect("an engine");
     engine.initialise(&host, &[MemberId(1)]).await.expect("initialise");
     host.start(&engine).await;
-    engine.freeze(&host, None, LONG).await.expect("freeze");
-    engine.promote(&SyncRule::none(), LONG).await.expect("promote");
+    engine.freeze(&host, None, TIMEOUT).await.expect("freeze");
+    engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     let options = PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(ports.server(0)).ssl_mode(PgSslMode::Disable);
     let options = options.username("postgres").password("root4").database("shop");
     let mut client =
-        tokio::time::timeout(LONG, options.connect()).await.in_time("the connection").expect("connect as the superuser");
+        tokio::time::timeout(TIMEOUT, options.connect()).await.in_time("the connection").expect("connect as the superuser");
     let sql = "SELECT pg_get_userbyid(datdba)::text, datcollate::text FROM pg_database WHERE datname = 'shop'";
     let row = sqlx::query(sql).fetch_one(&mut client).await.expect("the database");
     assert_eq!((row.get::<String, _>(0), row.get::<String, _>(1)), ("postgres".to_owned(), "C".to_owned()));

@@ -6,7 +6,7 @@ use futures_util::TryStreamExt as _;
 use regent_engine::Engine as _;
 
 use super::cluster::{Cluster, app};
-use super::support::wait::LONG;
+use super::support::wait::TIMEOUT;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_pauses_in_a_large_result_gets_every_row() {
@@ -17,7 +17,7 @@ async fn a_client_that_pauses_in_a_large_result_gets_every_row() {
     rows.try_next().await.expect("the first row");
     // Longer than a dead client keeps its session.
     tokio::time::sleep(Duration::from_secs(65)).await;
-    primary.engine.end_dead_clients(LONG).await.expect("check for dead clients");
-    let rest = tokio::time::timeout(LONG, rows.try_fold(0, async |count, _| Ok(count + 1))).await;
+    primary.engine.end_dead_clients(TIMEOUT).await.expect("check for dead clients");
+    let rest = tokio::time::timeout(TIMEOUT, rows.try_fold(0, async |count, _| Ok(count + 1))).await;
     assert_eq!(rest.expect("in time").expect("the other rows"), 999);
 }

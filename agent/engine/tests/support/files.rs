@@ -1,11 +1,11 @@
-//! Files and directories of the servers' user.
+//! Files and directories that the database server's OS user owns.
 
 use std::fs;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
-/// The servers' user in the root file systems.
-pub(super) const USER: u32 = 999;
+/// The database server's user and group ID in the root file systems.
+pub(super) const UID: u32 = 999;
 
 pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
@@ -13,10 +13,10 @@ pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
-pub(super) fn make_dir(path: &Path) {
+pub(super) fn create_dir(path: &Path) {
     fs::create_dir_all(path).expect("make a directory");
     fs::set_permissions(path, fs::Permissions::from_mode(0o700)).expect("restrict a directory");
-    chown(path, Some(USER), Some(USER)).expect("give a directory to the servers' user (the tests need root)");
+    chown(path, Some(UID), Some(UID)).expect("give a directory to the servers' user (the tests need root)");
 }
 
 pub(super) fn remove_tree(path: &Path) -> Result<(), String> {
@@ -31,7 +31,7 @@ pub(super) fn write_private(path: &Path, text: &str) {
     let mut file =
         fs::OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(path).expect("write a private file");
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).expect("write a private file");
-    chown(path, Some(USER), Some(USER)).expect("give a file to the servers' user");
+    chown(path, Some(UID), Some(UID)).expect("give a file to the servers' user");
 }
 
 pub(super) fn tree_bytes(path: &Path) -> u64 {

@@ -2,35 +2,35 @@
 //! supervisor.
 //!
 //! ```text
-//!   <rootfs>/regent/<test>-<pid>/m1/{data,run,server.log}       outside
+//!   <rootfs>/regent/<test>-<pid>/m1/{data,run,server.log}       the real path, outside the chroot
 //!           /regent/<test>-<pid>/m1/{data,run}                  what the server, and so `Config`, sees
 //! ```
 //!
-//! Nothing is skipped: a root file system that cannot be had fails the test.
+//! No test is skipped: it fails if its root file system is unavailable.
 #![allow(dead_code)]
 
-pub(crate) mod brake;
+pub(crate) mod binlog_retention;
+pub(crate) mod checksums;
 pub(crate) mod cluster;
-pub(crate) mod compared;
-pub(crate) mod contents;
-pub(crate) mod everyday;
+pub(crate) mod connection_slots;
+pub(crate) mod consistency;
 mod files;
-pub(crate) mod habits;
 mod jobs;
-pub(crate) mod kept_log;
-pub(crate) mod people;
-pub(crate) mod places;
+pub(crate) mod password_reset;
 pub(crate) mod ports;
 pub(crate) mod released;
-pub(crate) mod renewed;
 mod rootfs;
+pub(crate) mod routine;
 pub(crate) mod scripts;
 mod server;
 pub(crate) mod sql;
 pub(crate) mod switchover;
+pub(crate) mod throttle;
+pub(crate) mod tls;
 mod tools;
+pub(crate) mod user_accounts;
+pub(crate) mod user_settings;
 pub(crate) mod wait;
-pub(crate) mod wired;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -41,11 +41,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use regent_core::MemberId;
 use regent_engine::{Authority, Config, EngineError, Fault, Host, Secret, Wire};
-use regent_supervisor::protocol::{Ask, Done, Hello, Job};
+use regent_supervisor::protocol::{Hello, Job, Rpc, RpcReply};
 use regent_supervisor::timelines;
 use rustix::process::{Pid, Signal, kill_process};
 
-use files::{make_dir, remove_tree, with_suffix, write_private};
+use files::{create_dir, remove_tree, with_suffix, write_private};
 pub(crate) use rootfs::TestDir;
 
 /// The machine of one member.
@@ -53,13 +53,11 @@ pub(crate) struct TestHost {
     dir: Arc<TestDir>,
     name: String,
     server: Mutex<Option<Child>>,
-    job: Mutex<Option<u32>>,
+    job_pid: Mutex<Option<u32>>,
     runs: Mutex<u64>,
-    run_logs_from: Mutex<usize>,
+    log_offset: Mutex<usize>,
     progress: Mutex<Vec<(f64, String)>>,
 }
-
-// === impl TestHost ===
 
 impl TestHost {
     /// A machine with an empty data volume. `name` ("m1") is unique in the test.
@@ -68,53 +66,53 @@ impl TestHost {
             dir: Arc::clone(dir),
             name: name.to_owned(),
             server: Mutex::default(),
-            job: Mutex::default(),
+            job_pid: Mutex::default(),
             runs: Mutex::default(),
-            run_logs_from: Mutex::default(),
+            log_offset: Mutex::default(),
             progress: Mutex::default(),
         };
-        make_dir(&dir.outside(&host.base()));
-        make_dir(&dir.outside(&host.run_dir()));
+        create_dir(&dir.real_path(&host.member_dir()));
+        create_dir(&dir.real_path(&host.run_dir()));
         host
     }
 
-    /// Another server's place on the same machine.
-    pub(crate) fn beside(&self, name: &str) -> Self {
+    /// A host for another server on the same machine.
+    pub(crate) fn sibling(&self, name: &str) -> Self {
         Self::new(&self.dir, name)
     }
 
-    fn base(&self) -> PathBuf {
-        self.dir.inside.join(&self.name)
+    fn member_dir(&self) -> PathBuf {
+        self.dir.chroot_dir.join(&self.name)
     }
 
     /// For `Config::data_dir`.
     pub(crate) fn data_dir(&self) -> PathBuf {
-        self.base().join("data")
+        self.member_dir().join("data")
     }
 
     /// For `Config::run_dir`.
     pub(crate) fn run_dir(&self) -> PathBuf {
-        self.base().join("run")
+        self.member_dir().join("run")
     }
 
-    /// Where a path that the server sees lies for us.
-    pub(crate) fn outside(&self, inside: &Path) -> PathBuf {
-        self.dir.outside(inside)
+    /// Maps a path in the server's chroot to the path that the test sees.
+    pub(crate) fn real_path(&self, path: &Path) -> PathBuf {
+        self.dir.real_path(path)
     }
 
-    /// The value of a setting. `{elsewhere}/redo`: a directory of this machine's beside its data, which is made.
-    pub(crate) fn elsewhere(&self, value: &str) -> String {
+    /// Expands a setting such as `{elsewhere}/redo` to a directory next to the data directory, and creates it.
+    pub(crate) fn expand(&self, value: &str) -> String {
         let Some(name) = value.strip_prefix("{elsewhere}/") else { return value.to_owned() };
-        let dir = self.base().join(name);
-        make_dir(&self.outside(&dir));
+        let dir = self.member_dir().join(name);
+        create_dir(&self.real_path(&dir));
         dir.display().to_string()
     }
 
-    /// A small server of this machine: no application, no settings of its own. The passwords are the agent's and the replicas'.
+    /// A minimal configuration, without an application account or database parameters.
     pub(crate) fn config(&self, member: MemberId, port: u16, [admin, replication]: [&str; 2]) -> Config {
-        let wire = Arc::new(Wire::default());
+        let tls = Arc::new(Wire::default());
         let year = Duration::from_secs(365 * 24 * 3600);
-        wire.certify(self.authority().issue(&["127.0.0.1".to_owned()], year).expect("a certificate"));
+        tls.set_certificate(self.authority().issue(&["127.0.0.1".to_owned()], year).expect("a certificate"));
         Config {
             member,
             cluster: "test".to_owned(),
@@ -134,79 +132,79 @@ impl TestHost {
             cache_mb: 32,
             server_settings: Vec::new(),
             client_rules: None,
-            wire,
+            wire: tls,
         }
     }
 
     /// The CA of this machine's server.
     pub(crate) fn authority(&self) -> Authority {
-        Authority::open(&self.outside(&self.base()).join("server-ca.pem")).expect("a CA")
+        Authority::open(&self.real_path(&self.member_dir()).join("server-ca.pem")).expect("a CA")
     }
 
     /// Puts `<data>.new` in place, as the supervisor's job does.
     pub(crate) async fn swap_in(&self) {
-        self.ask(Ask::Run(Job::SwapIn), wait::LONG).await.expect("swap in the copy");
+        self.ask(Rpc::Run(Job::SwapIn), wait::TIMEOUT).await.expect("swap in the copy");
     }
 
-    /// Takes a snapshot of the data volume, or puts the last one back, while the server does not run.
-    pub(crate) fn snapshot(&self, back: bool) {
+    /// Takes a snapshot of the stopped server's data directory, or restores the last one.
+    pub(crate) fn snapshot(&self, restore: bool) {
         assert!(self.pid().is_none(), "the server runs");
-        let data = self.outside(&self.data_dir());
-        let kept = with_suffix(&data, ".kept");
-        let (from, to) = if back { (kept, data) } else { (data, kept) };
+        let data = self.real_path(&self.data_dir());
+        let saved = with_suffix(&data, ".kept");
+        let (from, to) = if restore { (saved, data) } else { (data, saved) };
         remove_tree(&to).expect("remove");
         let copied = Command::new("cp").arg("-a").args([&from, &to]).status().expect("run cp");
         assert!(copied.success(), "cp {}: {copied}", from.display());
     }
 
-    /// A program of the server's image, as its user.
-    pub(crate) fn program(&self, name: &str) -> Command {
-        self.dir.command(&self.dir.program(name))
+    /// A command that runs a binary from the server's image, as the server's user.
+    pub(crate) fn command(&self, name: &str) -> Command {
+        self.dir.command(&self.dir.binary(name))
     }
 
-    /// What `progress` was told so far.
-    pub(crate) fn progress_seen(&self) -> Vec<(f64, String)> {
+    /// All progress reports so far.
+    pub(crate) fn progress_log(&self) -> Vec<(f64, String)> {
         self.progress.lock().expect("lock").clone()
     }
 }
 
 #[async_trait]
 impl Host for TestHost {
-    async fn ask(&self, what: Ask, deadline: Duration) -> Result<Done, EngineError> {
+    async fn ask(&self, request: Rpc, deadline: Duration) -> Result<RpcReply, EngineError> {
         let work = async {
-            match what {
-                Ask::Start(start) => self.start_server(&start),
-                Ask::Stop { how, kill_after_ms } => Ok(self.stop_server(Some(how), Duration::from_millis(kill_after_ms)).await),
-                Ask::Kill => Ok(self.stop_server(None, Duration::from_secs(5)).await),
-                Ask::Run(job) => self.run_job(job).await,
-                Ask::CancelJob => {
-                    if let Some(pid) = self.job.lock().expect("lock").and_then(|pid| Pid::from_raw(pid.cast_signed())) {
+            match request {
+                Rpc::Start(start) => self.start_server(&start),
+                Rpc::Stop { how, kill_after_ms } => Ok(self.stop_server(Some(how), Duration::from_millis(kill_after_ms)).await),
+                Rpc::Kill => Ok(self.stop_server(None, Duration::from_secs(5)).await),
+                Rpc::Run(job) => self.run_job(job).await,
+                Rpc::CancelJob => {
+                    if let Some(pid) = self.job_pid.lock().expect("lock").and_then(|pid| Pid::from_raw(pid.cast_signed())) {
                         let _ = kill_process(pid, Signal::KILL);
                     }
-                    Ok(Done::Ok)
+                    Ok(RpcReply::Ok)
                 }
-                Ask::ProbeDisk => Ok(Done::Probed { us: 100, free_bytes: 1 << 30, size_bytes: 0 }),
-                Ask::Log | Ask::Usage => unreachable!("no engine asks for diagnostics"),
-                Ask::Crowd => Ok(Done::Crowd { is_there: false, idle_mark: None, disk_writes: None }),
-                Ask::Claim { .. } => Ok(Done::Ok),
-                Ask::MendWal => self.mend_wal(),
-                Ask::PassTimelines { next, archive, withdraw } => {
-                    let folder = self.outside(&self.data_dir()).join("pg_wal");
-                    let done = timelines::withdraw(&folder, &withdraw).and_then(|()| timelines::pass(&folder, next, archive));
-                    done.map(|parts| Done::Mended { parts }).map_err(|error| error.to_string())
+                Rpc::ProbeDisk => Ok(RpcReply::Probed { us: 100, free_bytes: 1 << 30, size_bytes: 0 }),
+                Rpc::Log | Rpc::Usage => unreachable!("no engine asks for diagnostics"),
+                Rpc::Crowd => Ok(RpcReply::Crowd { is_there: false, idle_mark: None, disk_writes: None }),
+                Rpc::Claim { .. } => Ok(RpcReply::Ok),
+                Rpc::MendWal => self.repair_wal(),
+                Rpc::PassTimelines { next, archive, withdraw } => {
+                    let dir = self.real_path(&self.data_dir()).join("pg_wal");
+                    let done = timelines::skip_archiving(&dir, &withdraw).and_then(|()| timelines::skip_to(&dir, next, archive));
+                    done.map(|parts| RpcReply::Mended { parts }).map_err(|error| error.to_string())
                 }
-                Ask::Write { files } => {
+                Rpc::Write { files } => {
                     for file in &files {
-                        write_private(&self.outside(&self.data_dir()).join(&file.path), &file.text);
+                        write_private(&self.real_path(&self.data_dir()).join(&file.path), &file.text);
                     }
-                    Ok(Done::Ok)
+                    Ok(RpcReply::Ok)
                 }
-                Ask::Reload => {
+                Rpc::Reload => {
                     self.signal(Signal::HUP);
-                    Ok(Done::Ok)
+                    Ok(RpcReply::Ok)
                 }
-                Ask::Listen => Ok(Done::Said { words: self.said() }),
-                Ask::Hello { .. } => Ok(Done::Hello(Hello {
+                Rpc::Listen => Ok(RpcReply::Said { words: self.recent_log() }),
+                Rpc::Hello { .. } => Ok(RpcReply::Hello(Hello {
                     build: None,
                     server_replaced: false,
                     nonce: 1,
@@ -224,7 +222,7 @@ impl Host for TestHost {
                     suspended: false,
                     expiry: Default::default(),
                 })),
-                Ask::Arm { .. } | Ask::Suspend { .. } | Ask::Disarm { .. } | Ask::Exit => Ok(Done::Ok),
+                Rpc::Arm { .. } | Rpc::Suspend { .. } | Rpc::Disarm { .. } | Rpc::Exit => Ok(RpcReply::Ok),
             }
         };
         match tokio::time::timeout(deadline, work).await {
@@ -233,21 +231,21 @@ impl Host for TestHost {
         }
     }
 
-    fn progress(&self, share: f64, what: &str) {
-        self.progress.lock().expect("lock").push((share, what.to_owned()));
+    fn progress(&self, fraction: f64, step: &str) {
+        self.progress.lock().expect("lock").push((fraction, step.to_owned()));
     }
 }
 
 impl Drop for TestHost {
     fn drop(&mut self) {
         self.kill9();
-        if let Some(pid) = self.job.lock().expect("lock").and_then(|pid| Pid::from_raw(pid.cast_signed())) {
+        if let Some(pid) = self.job_pid.lock().expect("lock").and_then(|pid| Pid::from_raw(pid.cast_signed())) {
             let _ = kill_process(pid, Signal::KILL);
         }
     }
 }
 
-/// The server was killed as it wrote an event: of 5000 bytes, 40 are there.
+/// Simulates a kill during the write of an event, which leaves 40 of its 5000 bytes.
 pub(crate) fn tear_last_relay_log(data: &Path) {
     use std::io::Write as _;
     const EVENT: [u8; 19] = [0, 0, 0, 0, 23, 1, 0, 0, 0, 0x88, 0x13, 0, 0, 0, 0, 0, 0, 0, 0];

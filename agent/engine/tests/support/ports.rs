@@ -1,35 +1,32 @@
-//! Ports that nobody else takes: blocks below the range of outgoing connections, each owned through a locked file.
+//! Exclusive ports for tests: blocks below the ephemeral range, each reserved with a lock file.
 
 use std::fs::{File, OpenOptions};
 use std::net::{Ipv4Addr, TcpListener};
 
-/// Ports of one block.
-const BLOCK: u16 = 20;
-/// Where the blocks are: nobody else of this project takes them, and outgoing connections begin at 32768.
-const BLOCKS: std::ops::Range<u16> = 26_000..28_000;
+const BLOCK_SIZE: u16 = 20;
+/// Nothing else in this project uses these ports, and ephemeral ports start at 32768.
+const PORT_RANGE: std::ops::Range<u16> = 26_000..28_000;
 
-/// A block of ports, this test's alone until it is dropped.
+/// A block of ports, reserved for one test until it is dropped.
 pub(crate) struct Ports {
     first: u16,
     _lock: File,
 }
 
-// === impl Ports ===
-
 impl Ports {
-    /// The first block that no other test owns and on which nobody listens.
-    pub(crate) fn take() -> Self {
+    /// Reserves the first block that is unlocked and has no listener.
+    pub(crate) fn reserve() -> Self {
         let locks = std::env::temp_dir().join("regent-test-ports");
         std::fs::create_dir_all(&locks).expect("make the directory of port locks");
-        for first in BLOCKS.step_by(usize::from(BLOCK)) {
+        for first in PORT_RANGE.step_by(usize::from(BLOCK_SIZE)) {
             let mut options = OpenOptions::new();
             let lock = options.create(true).truncate(false).write(true).open(locks.join(first.to_string())).expect("open a lock");
             let free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-            if lock.try_lock().is_ok() && (first..first + BLOCK).all(free) {
+            if lock.try_lock().is_ok() && (first..first + BLOCK_SIZE).all(free) {
                 return Self { first, _lock: lock };
             }
         }
-        panic!("no free block of ports in {BLOCKS:?}");
+        panic!("no free block of ports in {PORT_RANGE:?}");
     }
 
     /// The server's port of a member; `index` counts from 0.
@@ -37,18 +34,18 @@ impl Ports {
         self.at(index)
     }
 
-    /// Its second port, for administrators.
+    /// The admin port of a member.
     pub(crate) fn admin(&self, index: usize) -> u16 {
-        self.at(usize::from(BLOCK / 2) + index)
+        self.at(usize::from(BLOCK_SIZE / 2) + index)
     }
 
-    /// A port on which nobody listens.
-    pub(crate) fn nobody(&self) -> u16 {
-        self.at(usize::from(BLOCK - 1))
+    /// A port without a listener.
+    pub(crate) fn unused(&self) -> u16 {
+        self.at(usize::from(BLOCK_SIZE - 1))
     }
 
     fn at(&self, offset: usize) -> u16 {
-        assert!(offset < usize::from(BLOCK));
+        assert!(offset < usize::from(BLOCK_SIZE));
         self.first + u16::try_from(offset).expect("small")
     }
 }

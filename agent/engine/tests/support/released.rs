@@ -1,10 +1,10 @@
 //! A program written against release `2485ba03`.
 
 use regent_engine::{Engine, Host as _, Part};
-use regent_supervisor::protocol::{Ask, Done};
+use regent_supervisor::protocol::{Rpc, RpcReply};
 
 use super::TestHost;
-use super::wait::LONG;
+use super::wait::TIMEOUT;
 
 /// Copies `table` into the database or schema `copied`. `between` runs after the dump.
 #[expect(deprecated)]
@@ -12,14 +12,14 @@ pub(crate) async fn copy_table(engine: &dyn Engine, host: &TestHost, table: &str
     let (parts, part) = (engine.parts(), Part::read(engine.kind(), table).expect("a name"));
     let file = host.run_dir().join("part.sql");
     let run = async |job| {
-        let done = host.ask(Ask::Run(job), LONG).await.expect("the tool runs");
-        assert!(matches!(done, Done::JobDone { code: 0, .. }), "{done:?}");
+        let done = host.ask(Rpc::Run(job), TIMEOUT).await.expect("the tool runs");
+        assert!(matches!(done, RpcReply::JobDone { code: 0, .. }), "{done:?}");
     };
-    assert!(parts.size(&part, LONG).await.expect("size") > 0);
-    run(parts.take_out(&part, "copied", &file, LONG).await.expect("the dump")).await;
+    assert!(parts.size(&part, TIMEOUT).await.expect("size") > 0);
+    run(parts.take_out(&part, "copied", &file, TIMEOUT).await.expect("the dump")).await;
     between.await;
-    let load = parts.put_in(&part, "copied", &file, LONG).await.expect("the load");
-    parts.begin(&part, "copied", LONG).await.expect("begin");
+    let load = parts.put_in(&part, "copied", &file, TIMEOUT).await.expect("the load");
+    parts.begin(&part, "copied", TIMEOUT).await.expect("begin");
     run(load).await;
-    parts.settle(&part, "copied", true, LONG).await.expect("settle");
+    parts.settle(&part, "copied", true, TIMEOUT).await.expect("settle");
 }

@@ -1,4 +1,4 @@
-//! Clients of the servers of MySQL's family.
+//! SQL clients for MySQL and MariaDB.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use sqlx::mysql::{MySqlConnectOptions, MySqlConnection, MySqlSslMode};
 use sqlx::{AssertSqlSafe, ConnectOptions, Row};
 use tokio::task::JoinHandle;
 
-use super::wait::{LONG, until};
+use super::wait::{TIMEOUT, until};
 
 /// Clients that write until they fail.
 pub(crate) struct Writers {
@@ -18,16 +18,14 @@ pub(crate) struct Writers {
     tasks: Vec<JoinHandle<Vec<u64>>>,
 }
 
-// === impl Writers ===
-
 impl Writers {
-    pub(crate) fn new(config: &Config, ssl: MySqlSslMode, many: u64) -> Self {
+    pub(crate) fn new(config: &Config, ssl: MySqlSslMode, clients: u64) -> Self {
         let count = Arc::new(AtomicU64::new(0));
-        let tasks = (1..=many).map(|lane| tokio::spawn(write(config.clone(), ssl, lane, Arc::clone(&count)))).collect();
+        let tasks = (1..=clients).map(|writer| tokio::spawn(write(config.clone(), ssl, writer, Arc::clone(&count)))).collect();
         Self { count, tasks }
     }
 
-    /// Waits until so many writes are acknowledged.
+    /// Waits until `wanted` writes are acknowledged.
     pub(crate) async fn progress(&self, wanted: u64) {
         until("acknowledged writes", async || match self.count.load(Ordering::Relaxed) {
             count if count >= wanted => Ok(()),
@@ -36,22 +34,22 @@ impl Writers {
         .await;
     }
 
-    /// Waits until all have failed; the numbers that were acknowledged.
-    pub(crate) async fn ended(self) -> Vec<u64> {
+    /// Waits until all writers have failed, and returns the acknowledged ids.
+    pub(crate) async fn join(self) -> Vec<u64> {
         let mut acknowledged = Vec::new();
         for task in self.tasks {
-            acknowledged.extend(tokio::time::timeout(LONG, task).await.in_time("a writer ends").expect("a writer"));
+            acknowledged.extend(tokio::time::timeout(TIMEOUT, task).await.in_time("a writer ends").expect("a writer"));
         }
         acknowledged
     }
 }
 
-async fn write(config: Config, ssl: MySqlSslMode, lane: u64, count: Arc<AtomicU64>) -> Vec<u64> {
+async fn write(config: Config, ssl: MySqlSslMode, writer: u64, count: Arc<AtomicU64>) -> Vec<u64> {
     let mut acknowledged = Vec::new();
     let mut client = connect(&config, ssl, "app", "app", true).await.expect("connect as the application");
     for step in 0..1_000_000 {
-        let id = lane * 1_000_000 + step;
-        match tokio::time::timeout(LONG / 2, insert(&mut client, id)).await {
+        let id = writer * 1_000_000 + step;
+        match tokio::time::timeout(TIMEOUT / 2, insert(&mut client, id)).await {
             Ok(Ok(())) => acknowledged.push(id),
             _ => break,
         }
@@ -70,41 +68,40 @@ pub(crate) async fn connect(
     let port = if client_port { config.port } else { config.admin_port };
     let options = MySqlConnectOptions::new().host("127.0.0.1").port(port).username(user).password(password);
     let options = options.ssl_mode(ssl).database("app_db").disable_statement_logging();
-    let mut client = tokio::time::timeout(LONG, options.connect()).await.in_time("a connection")?;
-    // The server's settings may be anybody's.
+    let mut client = tokio::time::timeout(TIMEOUT, options.connect()).await.in_time("a connection")?;
+    // Override any session defaults that the test has configured.
     run(&mut client, "SET SESSION autocommit = 1, completion_type = 0; SET SESSION TRANSACTION READ WRITE").await?;
     Ok(client)
 }
 
 pub(crate) async fn run(client: &mut MySqlConnection, sql: &str) -> Result<(), sqlx::Error> {
-    run_within(LONG, client, sql).await
+    run_within(TIMEOUT, client, sql).await
 }
 
-/// [`run`] with a limit of its own.
-pub(crate) async fn run_within(limit: Duration, client: &mut MySqlConnection, sql: &str) -> Result<(), sqlx::Error> {
-    let answer = tokio::time::timeout(limit, sqlx::raw_sql(AssertSqlSafe(sql)).execute(client)).await;
-    answer.in_time(sql).map(|_| ())
+pub(crate) async fn run_within(timeout: Duration, client: &mut MySqlConnection, sql: &str) -> Result<(), sqlx::Error> {
+    let result = tokio::time::timeout(timeout, sqlx::raw_sql(AssertSqlSafe(sql)).execute(client)).await;
+    result.in_time(sql).map(|_| ())
 }
 
 pub(crate) async fn insert(client: &mut MySqlConnection, id: u64) -> Result<(), sqlx::Error> {
     run(client, &format!("INSERT INTO t (id) VALUES ({id})")).await
 }
 
-pub(crate) async fn number(client: &mut MySqlConnection, sql: &str) -> i64 {
-    let row = tokio::time::timeout(LONG, sqlx::raw_sql(AssertSqlSafe(sql)).fetch_one(client)).await;
+pub(crate) async fn query_int(client: &mut MySqlConnection, sql: &str) -> i64 {
+    let row = tokio::time::timeout(TIMEOUT, sqlx::raw_sql(AssertSqlSafe(sql)).fetch_one(client)).await;
     let row = row.in_time(sql).expect("a row");
     row.try_get_unchecked::<String, _>(0).expect("a number").parse().expect("a number")
 }
 
 /// Waits until `sql` gives `wanted`.
-pub(crate) async fn becomes(client: &mut MySqlConnection, sql: &str, wanted: i64) {
-    let begun = Instant::now();
+pub(crate) async fn wait_for(client: &mut MySqlConnection, sql: &str, wanted: i64) {
+    let started = Instant::now();
     loop {
-        let found = number(client, sql).await;
+        let found = query_int(client, sql).await;
         if found == wanted {
             return;
         }
-        assert!(begun.elapsed() < LONG, "{sql} is {found}, not {wanted}");
+        assert!(started.elapsed() < TIMEOUT, "{sql} is {found}, not {wanted}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -115,7 +112,7 @@ pub(crate) async fn ids(client: &mut MySqlConnection) -> std::collections::HashS
     rows.iter().map(|row| row.try_get_unchecked::<String, _>(0).expect("id").parse().expect("id")).collect()
 }
 
-/// Whether the write does not return within a moment.
+/// Whether an insert blocks for 400 ms.
 pub(crate) async fn hangs(client: &mut MySqlConnection, id: u64) -> bool {
     tokio::time::timeout(Duration::from_millis(400), insert(client, id)).await.is_err()
 }

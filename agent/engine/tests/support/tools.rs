@@ -7,24 +7,22 @@ use std::process::{Child, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use regent_supervisor::protocol::{Done, Job, Tool};
+use regent_supervisor::protocol::{Job, RpcReply, Tool};
 use regent_supervisor::{COPY_BY_SQL, INIT_SCRIPTS};
 
 use super::TestHost;
 use super::files::write_private;
 
-// === impl TestHost ===
-
 impl TestHost {
-    pub(super) async fn run_tool(&self, job: Job) -> Result<Done, String> {
+    pub(super) async fn run_tool(&self, job: Job) -> Result<RpcReply, String> {
         let Job::Tool { tool, args, env, secrets, stdout, stdin, timeout_ms } = job else {
             return Err("no tool".to_owned());
         };
         for secret in &secrets {
-            write_private(&self.outside(&secret.path), &secret.text);
+            write_private(&self.real_path(&secret.path), &secret.text);
         }
-        let program = self.dir.program(tool_name(tool));
-        // The shell opens FIFOs in the child, so that nobody here waits for the other end.
+        let binary = self.dir.binary(tool_name(tool));
+        // The shell opens FIFOs in the child, so that this process does not block on the other end.
         let mut command = self.dir.command(Path::new("/bin/sh"));
         let script = match (&stdin, &stdout) {
             (None, None) => r#"cd "$1"; shift 3; exec "$@" </dev/null"#,
@@ -32,8 +30,8 @@ impl TestHost {
             (None, Some(_)) => r#"cd "$1"; o=$3; shift 3; exec "$@" </dev/null >"$o""#,
             (Some(_), Some(_)) => r#"cd "$1"; i=$2; o=$3; shift 3; exec "$@" <"$i" >"$o""#,
         };
-        command.args(["-c", script, "sh"]).arg(self.base()).arg(stdin.unwrap_or_default()).arg(stdout.unwrap_or_default());
-        command.arg(&program);
+        command.args(["-c", script, "sh"]).arg(self.member_dir()).arg(stdin.unwrap_or_default()).arg(stdout.unwrap_or_default());
+        command.arg(&binary);
         if tool == Tool::CopyBySql {
             command.args(["-c", COPY_BY_SQL, "regent"]).env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
         }
@@ -46,14 +44,14 @@ impl TestHost {
         command.args(args).envs(env).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         // Spawned here and not on a blocking thread: the child dies with the thread that starts it.
         let child = command.spawn().map_err(|e| e.to_string())?;
-        *self.job.lock().expect("lock") = Some(child.id());
-        let ended = tokio::task::spawn_blocking(move || wait_for_tool(child, Duration::from_millis(timeout_ms))).await;
-        *self.job.lock().expect("lock") = None;
+        *self.job_pid.lock().expect("lock") = Some(child.id());
+        let result = tokio::task::spawn_blocking(move || wait_for_tool(child, Duration::from_millis(timeout_ms))).await;
+        *self.job_pid.lock().expect("lock") = None;
         for secret in &secrets {
-            let _ = fs::remove_file(self.outside(&secret.path));
+            let _ = fs::remove_file(self.real_path(&secret.path));
         }
-        let (code, tail) = ended.map_err(|e| e.to_string())?;
-        Ok(Done::JobDone { code, tail })
+        let (code, tail) = result.map_err(|e| e.to_string())?;
+        Ok(RpcReply::JobDone { code, tail })
     }
 }
 
@@ -82,8 +80,8 @@ fn tool_name(tool: Tool) -> &'static str {
     }
 }
 
-/// Waits for a tool, reading what it writes; kills it after `limit`. Exit code (-1 when killed) and output.
-fn wait_for_tool(mut child: Child, limit: Duration) -> (i32, String) {
+/// Waits for a tool, and kills it after `timeout`. Returns the exit code (-1 if killed) and the end of its output.
+fn wait_for_tool(mut child: Child, timeout: Duration) -> (i32, String) {
     let tail = Arc::new(Mutex::new(String::new()));
     let mut readers = Vec::new();
     let pipes: [Option<Box<dyn std::io::Read + Send>>; 2] =
@@ -98,12 +96,12 @@ fn wait_for_tool(mut child: Child, limit: Duration) -> (i32, String) {
             }
         }));
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     let status = loop {
         if let Some(status) = child.try_wait().expect("look at the tool") {
             break status;
         }
-        if begun.elapsed() > limit {
+        if started.elapsed() > timeout {
             let _ = child.kill();
         }
         std::thread::sleep(Duration::from_millis(5));

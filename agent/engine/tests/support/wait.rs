@@ -1,27 +1,26 @@
-//! Waiting for what a server does a moment later.
+//! Timeouts and polling for tests.
 
 use std::time::{Duration, Instant};
 
 use regent_testkit::assert_in_time;
 
-/// Limit of everything that must happen, generous: a machine that runs tests may be slow and busy.
-pub(crate) const LONG: Duration = Duration::from_secs(30);
+/// Generous, because a test machine may be slow and busy.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The same for hundreds of megabytes, which a slow disk takes minutes for.
-pub(crate) const BULK: Duration = Duration::from_secs(300);
+/// For hundreds of megabytes, which take minutes on a slow disk.
+pub(crate) const BULK_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Looks until there is something to return; fails with `what` and what was seen last.
-pub(crate) async fn until<T>(what: &str, look: impl AsyncFnMut() -> Result<T, String>) -> T {
-    until_within(LONG, what, look).await
+/// Polls until `poll` returns `Ok`. On a timeout, fails with `what` and the last error.
+pub(crate) async fn until<T>(what: &str, poll: impl AsyncFnMut() -> Result<T, String>) -> T {
+    until_within(TIMEOUT, what, poll).await
 }
 
-/// [`until`] with a limit of its own.
-pub(crate) async fn until_within<T>(limit: Duration, what: &str, mut look: impl AsyncFnMut() -> Result<T, String>) -> T {
-    let begun = Instant::now();
+pub(crate) async fn until_within<T>(timeout: Duration, what: &str, mut poll: impl AsyncFnMut() -> Result<T, String>) -> T {
+    let started = Instant::now();
     loop {
-        match look().await {
+        match poll().await {
             Ok(found) => return found,
-            Err(seen) => assert_in_time!(begun.elapsed() < limit, "{what}: not within {limit:?}: {seen}"),
+            Err(error) => assert_in_time!(started.elapsed() < timeout, "{what}: not within {timeout:?}: {error}"),
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

@@ -8,12 +8,12 @@ use crate::export::{duration, time};
 
 const FREE_PERCENT_MIN: u64 = 10;
 const CERTIFICATE_NOTICE_MS: u64 = 30 * 86_400_000;
-/// Beyond its interval. One round of the archiver can take minutes on a slow repository.
-const ARCHIVER_SILENT_MS: u64 = 300_000;
+/// How long a report may be overdue. One round of the archiver can take minutes on a slow repository.
+const ARCHIVER_GRACE_MS: u64 = 300_000;
 
-pub(super) fn find(status: Status<'_>, was_synchronous: bool) -> [(Condition, Finding); 7] {
+pub(super) fn evaluate(status: Status<'_>, was_synchronous: bool) -> [(Condition, Finding); 7] {
     let Status { cluster, member, .. } = status;
-    let of_cluster = |problem: Option<String>| match problem {
+    let on_leader = |problem: Option<String>| match problem {
         _ if cluster.leader.is_none() => Finding::Unknown,
         Some(_) if cluster.leader != Some(member.id) => Finding::Unknown,
         problem => finding(problem),
@@ -22,9 +22,9 @@ pub(super) fn find(status: Status<'_>, was_synchronous: bool) -> [(Condition, Fi
     let is_down = !status.writable && cluster.sync.mode != SyncMode::Outside && has_served;
     [
         (Condition::NoQuorum, quorum(status)),
-        (Condition::NotWritable, of_cluster(is_down.then(|| "`regentctl list` shows what each member waits for".to_owned()))),
+        (Condition::NotWritable, on_leader(is_down.then(|| "`regentctl list` shows what each member waits for".to_owned()))),
         (Condition::ReplicationDegraded, replication(status, was_synchronous)),
-        (Condition::ReplicaUnhealthy, of_cluster(unhealthy_replicas(status))),
+        (Condition::ReplicaUnhealthy, on_leader(unhealthy_replicas(status))),
         (Condition::BackupFailing, backups(status)),
         (Condition::VolumeFull, volume(status)),
         (Condition::CertificateExpiring, certificate(status)),
@@ -70,7 +70,7 @@ fn unhealthy_replicas(status: Status<'_>) -> Option<String> {
         status.cluster.members.iter().filter(|member| Some(member.id) != status.cluster.primary && member.standing.is_empty());
     let problems = replicas.filter_map(|member| match member.why_not.as_str() {
         "" => member.age_ms.is_none().then(|| format!("{}: no report", member.name)),
-        why => Some(format!("{}: {why}", member.name)),
+        reason => Some(format!("{}: {reason}", member.name)),
     });
     Some(problems.collect::<Vec<_>>().join("; ")).filter(|problems| !problems.is_empty())
 }
@@ -78,10 +78,10 @@ fn unhealthy_replicas(status: Status<'_>) -> Option<String> {
 fn backups(status: Status<'_>) -> Finding {
     let Some(backups) = status.backups else { return Finding::Absent };
     match status.now_ms.saturating_sub(backups.at_ms) {
-        silent_ms if silent_ms > status.archive_interval_ms + ARCHIVER_SILENT_MS => {
-            Finding::Present(format!("`regent archive` has not reported for {}", duration(silent_ms)))
+        age_ms if age_ms > status.archive_interval_ms + ARCHIVER_GRACE_MS => {
+            Finding::Present(format!("`regent archive` has not reported for {}", duration(age_ms)))
         }
-        _ => finding(Some(backups.trouble.clone()).filter(|trouble| !trouble.is_empty())),
+        _ => finding(Some(backups.trouble.clone()).filter(|error| !error.is_empty())),
     }
 }
 
@@ -93,7 +93,7 @@ fn volume(status: Status<'_>) -> Finding {
 
 fn certificate(status: Status<'_>) -> Finding {
     let Some(certificate) = &status.member.certificate else { return Finding::Unknown };
-    let ends_ms = certificate.ends.saturating_mul(1000);
-    let is_soon = ends_ms.saturating_sub(status.now_ms) < CERTIFICATE_NOTICE_MS;
-    finding(is_soon.then(|| format!("it is valid until {}. Run `regentctl certs rotate`", time(ends_ms))))
+    let expiry_ms = certificate.ends.saturating_mul(1000);
+    let is_soon = expiry_ms.saturating_sub(status.now_ms) < CERTIFICATE_NOTICE_MS;
+    finding(is_soon.then(|| format!("it is valid until {}. Run `regentctl certs rotate`", time(expiry_ms))))
 }

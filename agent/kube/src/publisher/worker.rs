@@ -1,4 +1,4 @@
-//! The task of one object: read, decide, write, and look again from time to time.
+//! The reconciliation task of one object: reads it, decides, writes it, and rechecks it periodically.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,71 +8,69 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::Common;
-use crate::access::ApiError;
+use super::Shared;
+use crate::backoff::Backoff;
+use crate::client::ApiError;
 use crate::decision::{Claim, Decision, decide};
-use crate::events::Happening;
-use crate::pause::Pause;
-use crate::standing::Standing;
+use crate::events::PodEvent;
+use crate::state::PublishState;
 use crate::target::{Repoint, Target, pod_path, role_patch};
 
-/// First and longest pause after an attempt that reached nobody: an API server that is back is noticed within this.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
-/// Pause after a refusal that somebody has to mend.
-const REFUSED: Duration = Duration::from_secs(2);
-/// A settled object is looked at again after this: somebody may have emptied it or made it anew.
-const LOOK_AGAIN: Duration = Duration::from_secs(10);
-/// The loop takes the right away this soon after a lease has ended.
+/// The initial and maximum retry delay. The maximum bounds the time to notice that the API server is back.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+/// The retry delay after a refusal that an operator must resolve.
+const REFUSAL_DELAY: Duration = Duration::from_secs(2);
+/// An up-to-date object is rechecked, because it may have been emptied or recreated.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The event loop withdraws the right to publish within this time after the lease expires.
 const TICK: Duration = Duration::from_millis(20);
-/// The same trouble is told again after this.
-const TELL_AGAIN: Duration = Duration::from_secs(60);
+/// The same problem is reported again after this time.
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// One object and what is known of it.
+/// Reconciles one object.
 pub(super) struct Worker {
-    common: Arc<Common>,
+    shared: Arc<Shared>,
     index: usize,
     target: Target,
     path: String,
-    standing: watch::Receiver<Standing>,
-    /// As it was read or written last; taken by a write, for afterwards it is not known.
-    known: Option<Value>,
-    /// Name and uid of the pod that was named before us; its label is still to be changed.
+    state: watch::Receiver<PublishState>,
+    /// The prefetched object. The next attempt consumes it, because a write makes it stale.
+    cached: Option<Value>,
+    /// The name and UID of the former primary's pod, until its role label is changed.
     former: Option<(String, String)>,
-    told: Option<(String, Instant)>,
+    last_warning: Option<(String, Instant)>,
 }
 
-// === impl Worker ===
-
 impl Worker {
-    pub(super) fn new(common: Arc<Common>, index: usize, target: Target, standing: watch::Receiver<Standing>) -> Self {
-        let path = target.path(&common.options.pod.namespace);
-        Self { common, index, target, path, standing, known: None, former: None, told: None }
+    pub(super) fn new(shared: Arc<Shared>, index: usize, target: Target, state: watch::Receiver<PublishState>) -> Self {
+        let path = target.path(&shared.options.pod.namespace);
+        Self { shared, index, target, path, state, cached: None, former: None, last_warning: None }
     }
 
-    /// Until the agent ends.
+    /// Runs until the agent exits.
     pub(super) async fn run(mut self) {
-        let mut pause = Pause::new(PAUSE.0, PAUSE.1);
+        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
         loop {
-            let standing = *self.standing.borrow_and_update();
-            let moved = moved(self.standing.clone(), standing.epoch());
-            let wait = match standing {
-                Standing::Other => {
-                    self.known = None;
-                    self.common.other(self.index);
+            let state = *self.state.borrow_and_update();
+            let epoch_change = epoch_changed(self.state.clone(), state.epoch());
+            let wait = match state {
+                PublishState::Other => {
+                    self.cached = None;
+                    self.shared.mark_not_primary(self.index);
                     None
                 }
-                Standing::Coming(_) => {
-                    self.fetch_ahead().await;
-                    pause.reset();
+                PublishState::Coming(_) => {
+                    self.prefetch().await;
+                    backoff.reset();
                     None
                 }
-                Standing::Primary { epoch, .. } => tokio::select! {
-                    result = self.attempt(epoch) => Some(self.after(result, &mut pause)),
-                    // Another epoch, or none: what was under way is of no use any more.
-                    _ = moved => continue,
+                PublishState::Primary { epoch, .. } => tokio::select! {
+                    result = self.reconcile(epoch) => Some(self.handle_result(result, &mut backoff)),
+                    // The epoch has changed, so the running attempt is obsolete.
+                    _ = epoch_change => continue,
                 },
             };
-            let changed = changed(&mut self.standing, standing);
+            let changed = state_changed(&mut self.state, state);
             let alive = match wait {
                 Some(wait) => timeout(wait, changed).await.unwrap_or(true),
                 None => changed.await,
@@ -83,135 +81,135 @@ impl Worker {
         }
     }
 
-    /// Before the server is writable: the one write is then all that is left to do.
-    async fn fetch_ahead(&mut self) {
-        match self.common.access.get(&self.path).await {
-            Ok(object) => self.known = Some(object),
+    /// Reads the object before the server is writable, so that only one write remains afterwards.
+    async fn prefetch(&mut self) {
+        match self.shared.client.get(&self.path).await {
+            Ok(object) => self.cached = Some(object),
             Err(error) => tracing::debug!(object = self.target.name(), %error, "Not fetched ahead"),
         }
     }
 
-    /// One attempt; says when to look again.
-    async fn attempt(&mut self, epoch: Epoch) -> Result<Duration, ApiError> {
-        let common = Arc::clone(&self.common);
-        let pod = &common.options.pod;
-        if self.standing.borrow().right(common.now()) != Some(epoch) {
+    /// Reconciles once, and returns the delay until the next attempt.
+    async fn reconcile(&mut self, epoch: Epoch) -> Result<Duration, ApiError> {
+        let shared = Arc::clone(&self.shared);
+        let pod = &shared.options.pod;
+        if self.state.borrow().leased_epoch(shared.now()) != Some(epoch) {
             return Ok(TICK);
         }
-        let object = match self.known.take() {
+        let object = match self.cached.take() {
             Some(object) => object,
-            None => common.access.get(&self.path).await?,
+            None => shared.client.get(&self.path).await?,
         };
         let claim = Claim { epoch, holder: pod.name.clone() };
         match decide(&self.target.read(&object, pod), &claim) {
             Decision::Settled => {
-                self.label().await?;
-                common.names_us(self.index, epoch, false, *self.standing.borrow());
-                Ok(LOOK_AGAIN)
+                self.update_labels().await?;
+                shared.mark_published(self.index, epoch, false, *self.state.borrow());
+                Ok(RECHECK_INTERVAL)
             }
             Decision::Superseded { epoch: newer, holder } => {
-                common.metrics.failed("newer_epoch");
-                common.names_another(self.index);
-                self.tell(&format!(
+                shared.metrics.count_error("newer_epoch");
+                shared.mark_unpublished(self.index);
+                self.warn(&format!(
                     "it names {holder} in {newer}, this member is primary in {epoch}: another cluster wrote it, or this one \
                      was bootstrapped again; set the object back (docs/kubernetes/statefulsets.md, Break-glass)"
                 ));
-                Ok(LOOK_AGAIN)
+                Ok(RECHECK_INTERVAL)
             }
-            Decision::Unusable(why) => {
-                common.metrics.failed("unusable");
-                common.names_another(self.index);
-                self.tell(&why);
-                Ok(LOOK_AGAIN)
+            Decision::Unusable(reason) => {
+                shared.metrics.count_error("unusable");
+                shared.mark_unpublished(self.index);
+                self.warn(&reason);
+                Ok(RECHECK_INTERVAL)
             }
             Decision::Write => self.write(object, &claim).await,
         }
     }
 
     async fn write(&mut self, object: Value, claim: &Claim) -> Result<Duration, ApiError> {
-        let common = Arc::clone(&self.common);
-        let pod = &common.options.pod;
-        if let Some(former) = Target::named(&object).filter(|(_, uid)| *uid != pod.uid) {
+        let shared = Arc::clone(&self.shared);
+        let pod = &shared.options.pod;
+        if let Some(former) = Target::endpoint_pod(&object).filter(|(_, uid)| *uid != pod.uid) {
             self.former = Some(former);
         }
-        let written = self.target.written(object, claim, pod);
-        // As late as possible: the process may have been frozen since it decided to write.
-        let now = common.now();
-        let standing = *self.standing.borrow();
-        let left = match standing {
-            Standing::Primary { until, .. } if standing.right(now) == Some(claim.epoch) => until.left_for_holder(now),
+        let desired = self.target.desired(object, claim, pod);
+        // Check the lease as late as possible: the process may have been frozen since it decided to write.
+        let now = shared.now();
+        let state = *self.state.borrow();
+        let lease_left = match state {
+            PublishState::Primary { until, .. } if state.leased_epoch(now) == Some(claim.epoch) => until.left_for_holder(now),
             _ => return Ok(TICK),
         };
-        common.access.put(&self.path, &written, left).await?;
-        tracing::info!(object = self.target.words(), epoch = %claim.epoch, "The Service points to this pod");
-        common.names_us(self.index, claim.epoch, true, standing);
-        self.label().await?;
-        Ok(LOOK_AGAIN)
+        shared.client.put(&self.path, &desired, lease_left).await?;
+        tracing::info!(object = self.target.describe(), epoch = %claim.epoch, "The Service points to this pod");
+        shared.mark_published(self.index, claim.epoch, true, state);
+        self.update_labels().await?;
+        Ok(RECHECK_INTERVAL)
     }
 
-    /// `podLabel`: the labels follow the object, and only for the pods that it names and named.
-    async fn label(&mut self) -> Result<(), ApiError> {
-        let common = Arc::clone(&self.common);
-        let pod = &common.options.pod;
-        if common.options.repoint != Repoint::PodLabel || self.index != 0 {
+    /// With `podLabel`, updates the role labels after the object. Only the new and the former primary's pods are changed.
+    async fn update_labels(&mut self) -> Result<(), ApiError> {
+        let shared = Arc::clone(&self.shared);
+        let pod = &shared.options.pod;
+        if shared.options.repoint != Repoint::PodLabel || self.index != 0 {
             return Ok(());
         }
         if let Some((name, uid)) = &self.former {
-            match common.access.patch(&pod_path(&pod.namespace, name), &role_patch(uid, "replica")).await {
+            match shared.client.patch(&pod_path(&pod.namespace, name), &role_patch(uid, "replica")).await {
                 // That pod is gone, or another one has its name.
                 Ok(_) | Err(ApiError::NotFound | ApiError::Conflict) => self.former = None,
                 Err(error) => return Err(error),
             }
         }
-        common.access.patch(&pod_path(&pod.namespace, &pod.name), &role_patch(&pod.uid, "primary")).await?;
+        shared.client.patch(&pod_path(&pod.namespace, &pod.name), &role_patch(&pod.uid, "primary")).await?;
         Ok(())
     }
 
-    fn after(&mut self, result: Result<Duration, ApiError>, pause: &mut Pause) -> Duration {
+    fn handle_result(&mut self, result: Result<Duration, ApiError>, backoff: &mut Backoff) -> Duration {
         let error = match result {
             Ok(wait) => {
-                pause.reset();
+                backoff.reset();
                 return wait;
             }
             Err(error) => error,
         };
-        self.common.metrics.failed(error.reason());
+        self.shared.metrics.count_error(error.reason());
         if error == ApiError::Conflict {
-            tracing::info!(object = self.target.words(), "Write conflict; reading again");
-            return pause.take();
+            tracing::info!(object = self.target.describe(), "Write conflict; reading again");
+            return backoff.next_delay();
         }
-        self.tell(&error.to_string());
-        if error.lasts() && error != ApiError::NotFound { REFUSED } else { pause.take() }
+        self.warn(&error.to_string());
+        if error.is_permanent() && error != ApiError::NotFound { REFUSAL_DELAY } else { backoff.next_delay() }
     }
 
-    /// Says it in the log and as an Event, once in a while.
-    fn tell(&mut self, why: &str) {
-        let again = self.told.as_ref().is_none_or(|(told, at)| told != why || at.elapsed() > TELL_AGAIN);
-        if !again {
+    /// Logs the problem and records an Event, with a rate limit.
+    fn warn(&mut self, why: &str) {
+        let is_due = self.last_warning.as_ref().is_none_or(|(last, at)| last != why || at.elapsed() > WARN_INTERVAL);
+        if !is_due {
             return;
         }
-        self.told = Some((why.to_owned(), Instant::now()));
-        let words = self.target.words();
-        tracing::warn!(object = words, why, "The primary Service does not point to this pod yet");
-        self.common.recorder.record(Happening::warning("PublishFailed", "Publish", format!("{words}: {why}")));
+        self.last_warning = Some((why.to_owned(), Instant::now()));
+        let object = self.target.describe();
+        tracing::warn!(object = object, why, "The primary Service does not point to this pod yet");
+        self.shared.recorder.record(PodEvent::warning("PublishFailed", "Publish", format!("{object}: {why}")));
     }
 }
 
-/// Waits until the standing is another one in kind or epoch; a renewal is none. False when the agent ends.
-async fn changed(standing: &mut watch::Receiver<Standing>, seen: Standing) -> bool {
+/// Waits for another variant or epoch, and ignores lease renewals. Returns false when the agent exits.
+async fn state_changed(state: &mut watch::Receiver<PublishState>, previous: PublishState) -> bool {
     loop {
-        if standing.changed().await.is_err() {
+        if state.changed().await.is_err() {
             return false;
         }
-        let now = *standing.borrow_and_update();
-        if now.epoch() != seen.epoch() || std::mem::discriminant(&now) != std::mem::discriminant(&seen) {
+        let current = *state.borrow_and_update();
+        if current.epoch() != previous.epoch() || std::mem::discriminant(&current) != std::mem::discriminant(&previous) {
             return true;
         }
     }
 }
 
-/// Waits until the standing is of another epoch, or the agent ends.
-async fn moved(mut standing: watch::Receiver<Standing>, epoch: Option<Epoch>) {
-    // An error says that the agent ends: that is a move, too.
-    let _ended = standing.wait_for(|now| now.epoch() != epoch).await;
+/// Waits until the epoch changes or the agent exits.
+async fn epoch_changed(mut state: watch::Receiver<PublishState>, epoch: Option<Epoch>) {
+    // An error means that the agent is exiting, which also ends the wait.
+    let _closed = state.wait_for(|current| current.epoch() != epoch).await;
 }

@@ -1,21 +1,23 @@
-//! A member's publisher, driven by hand.
+//! A member's publisher, driven by the test.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus::Registry;
 use regent_core::{Clocks, Epoch};
-use regent_kube::{Access, Happening, KubeMetrics, Pod, Published, Publisher, PublisherOptions, Recorder, Repoint, Standing};
+use regent_kube::{
+    KubeClient, KubeMetrics, Pod, PodEvent, PublishState, Published, Publisher, PublisherOptions, Recorder, Repoint,
+};
 use regent_testkit::InTime as _;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 
-use super::{access, until};
+use super::{kube_client, wait_for};
 
 /// The agent of one pod.
 pub(crate) struct Agent {
     pub(crate) pod: Pod,
-    standing: watch::Sender<Standing>,
+    state: watch::Sender<PublishState>,
     publisher: Publisher,
     pub(crate) recorder: Recorder,
     registry: Registry,
@@ -33,7 +35,7 @@ pub(crate) fn pod(namespace: &str, number: u8) -> Pod {
     }
 }
 
-/// Both clocks of the lease.
+/// Reads the two clocks that measure the lease.
 pub(crate) fn now() -> Clocks {
     let read = |clock| {
         let time = clock_gettime(clock);
@@ -42,43 +44,41 @@ pub(crate) fn now() -> Clocks {
     Clocks { boot: read(ClockId::Boottime), raw: read(ClockId::MonotonicRaw) }
 }
 
-// === impl Agent ===
-
 impl Agent {
     pub(crate) fn start(config: &kube::Config, pod: Pod, repoint: Repoint) -> Self {
         let registry = Registry::new();
         let metrics = KubeMetrics::register(&registry).expect("registered");
-        let recorder = Recorder::start(Arc::new(access(config)), pod.clone(), metrics.clone());
-        let (standing, receiver) = watch::channel(Standing::Other);
+        let recorder = Recorder::start(Arc::new(kube_client(config)), pod.clone(), metrics.clone());
+        let (state, receiver) = watch::channel(PublishState::Other);
         let options = PublisherOptions { cluster: "db".into(), pod: pod.clone(), repoint, port: 3306, clock: now };
-        let service: Arc<Access> = Arc::new(access(config));
-        let publisher = Publisher::start(options, service, &receiver, metrics, recorder.clone());
-        Self { pod, standing, publisher, recorder, registry }
+        let client: Arc<KubeClient> = Arc::new(kube_client(config));
+        let publisher = Publisher::start(options, client, &receiver, metrics, recorder.clone());
+        Self { pod, state, publisher, recorder, registry }
     }
 
-    pub(crate) fn stands(&self, standing: Standing) {
-        self.standing.send_replace(standing);
+    pub(crate) fn set_state(&self, state: PublishState) {
+        self.state.send_replace(state);
     }
 
-    /// Writable in `epoch`, under a lease of `lease`.
-    pub(crate) fn serves(&self, epoch: u64, lease: Duration) {
+    /// Marks the member writable in `epoch`, with a lease of this duration.
+    pub(crate) fn promote(&self, epoch: u64, lease: Duration) {
         let now = now();
-        self.stands(Standing::Primary { epoch: Epoch(epoch), until: now.deadline(lease), since: now });
+        self.set_state(PublishState::Primary { epoch: Epoch(epoch), until: now.deadline(lease), since: now });
     }
 
-    pub(crate) async fn published(&self, epoch: u64) -> Published {
+    pub(crate) async fn wait_published(&self, epoch: u64) -> Published {
         let mut published = self.publisher.published();
-        let wanted = |now: &Option<Published>| now.is_some_and(|now| now.epoch == Epoch(epoch));
-        let seen = tokio::time::timeout(super::LIMIT, published.wait_for(wanted)).await.in_time("published");
-        seen.expect("the publisher runs").expect("an epoch")
+        let has_epoch = |value: &Option<Published>| value.is_some_and(|value| value.epoch == Epoch(epoch));
+        let result = tokio::time::timeout(super::TIMEOUT, published.wait_for(has_epoch)).await.in_time("published");
+        result.expect("the publisher runs").expect("an epoch")
     }
 
-    pub(crate) fn record(&self, happening: Happening) {
-        self.recorder.record(happening);
+    pub(crate) fn record(&self, event: PodEvent) {
+        self.recorder.record(event);
     }
 
-    /// A figure: the sum over its series whose label is `label`, or over all.
-    pub(crate) fn figure(&self, name: &str, label: Option<&str>) -> Option<f64> {
+    /// Sums the metric's series that have the value `label`, or all of them.
+    pub(crate) fn metric(&self, name: &str, label: Option<&str>) -> Option<f64> {
         let families = self.registry.gather();
         let family = families.iter().find(|family| family.name() == name)?;
         let labelled = |metric: &&prometheus::proto::Metric| {
@@ -88,8 +88,8 @@ impl Agent {
         Some(values.map(|metric| metric.get_counter().get_value() + metric.get_gauge().get_value()).sum())
     }
 
-    pub(crate) async fn figure_reaches(&self, name: &str, label: Option<&str>, least: f64) {
-        let what = format!("{name} {label:?} of at least {least}");
-        until(&what, || async { self.figure(name, label).filter(|value| *value >= least) }).await;
+    pub(crate) async fn wait_metric(&self, name: &str, label: Option<&str>, minimum: f64) {
+        let condition = format!("{name} {label:?} of at least {minimum}");
+        wait_for(&condition, || async { self.metric(name, label).filter(|value| *value >= minimum) }).await;
     }
 }

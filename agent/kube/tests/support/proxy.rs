@@ -1,4 +1,4 @@
-//! A TCP proxy before the API server that can be cut, made to hang, and opened again.
+//! A TCP proxy in front of the API server, which can drop or hang connections.
 
 use std::net::SocketAddr;
 
@@ -6,48 +6,45 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// How the way to the API server is.
+/// The state of the link to the API server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum Link {
     Open,
-    /// Connections end at once.
-    Cut,
-    /// Connections end, new ones are accepted, and nobody ever answers.
-    Hangs,
+    /// Connections are closed immediately.
+    Closed,
+    /// Existing connections are closed. New ones are accepted, but never get a reply.
+    Hung,
 }
 
-/// The proxy.
 pub(crate) struct Proxy {
-    way: watch::Sender<Way>,
-    /// The server through the proxy.
+    link: watch::Sender<Link>,
+    /// A client configuration that connects through the proxy.
     pub(crate) config: kube::Config,
 }
 
-// === impl Proxy ===
-
 impl Proxy {
-    pub(crate) async fn before(config: &kube::Config) -> Self {
+    pub(crate) async fn start(config: &kube::Config) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let here = listener.local_addr().expect("its number");
+        let address = listener.local_addr().expect("its number");
         let uri = &config.cluster_url;
-        let there = format!("{}:{}", uri.host().expect("a host"), uri.port_u16().unwrap_or(443));
-        let (way, mut seen) = watch::channel(Way::Open);
+        let upstream = format!("{}:{}", uri.host().expect("a host"), uri.port_u16().unwrap_or(443));
+        let (link, mut receiver) = watch::channel(Link::Open);
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(forward(client, there.clone(), seen.clone()));
-                seen.mark_unchanged();
+                tokio::spawn(forward(client, upstream.clone(), receiver.clone()));
+                receiver.mark_unchanged();
             }
         });
-        Self { way, config: through(config, here) }
+        Self { link, config: proxied_config(config, address) }
     }
 
-    pub(crate) fn set(&self, way: Way) {
-        self.way.send_replace(way);
+    pub(crate) fn set(&self, link: Link) {
+        self.link.send_replace(link);
     }
 }
 
 /// The certificate is still checked against the server's own name.
-fn through(config: &kube::Config, proxy: SocketAddr) -> kube::Config {
+fn proxied_config(config: &kube::Config, proxy: SocketAddr) -> kube::Config {
     let name = config.tls_server_name.clone().or_else(|| config.cluster_url.host().map(str::to_owned));
     let mut config = config.clone();
     config.cluster_url = format!("https://{proxy}").parse().expect("an address");
@@ -55,19 +52,19 @@ fn through(config: &kube::Config, proxy: SocketAddr) -> kube::Config {
     config
 }
 
-async fn forward(mut client: TcpStream, server: String, mut way: watch::Receiver<Way>) {
-    let now = *way.borrow_and_update();
-    match now {
-        Way::Cut => {}
-        Way::Hangs => {
-            // Until the way changes; the bytes stay unread.
-            let _ended = way.changed().await;
+async fn forward(mut client: TcpStream, server: String, mut link: watch::Receiver<Link>) {
+    let state = *link.borrow_and_update();
+    match state {
+        Link::Closed => {}
+        Link::Hung => {
+            // Read nothing until the link state changes.
+            let _closed = link.changed().await;
         }
-        Way::Open => {
+        Link::Open => {
             let Ok(mut server) = TcpStream::connect(server).await else { return };
             tokio::select! {
                 _ = copy_bidirectional(&mut client, &mut server) => {}
-                _ = way.wait_for(|now| *now != Way::Open) => {}
+                _ = link.wait_for(|state| *state != Link::Open) => {}
             }
         }
     }

@@ -1,7 +1,7 @@
-//! A real API server for tests, a namespace for each, and agents in it.
+//! Connects tests to a real Kubernetes API server. Each test gets its own namespace.
 //!
-//! `REGENT_TEST_KUBECONFIG` names the cluster; `chaos/kube/up.sh --level api` starts one. Without it the tests fail, unless
-//! `REGENT_LIVE=0` says that live tests are to be left out.
+//! `REGENT_TEST_KUBECONFIG` selects the cluster, and `chaos/kube/up.sh --level api` starts one. Without it the tests fail, unless
+//! `REGENT_LIVE=0` skips them.
 #![allow(dead_code)]
 
 pub(crate) mod agent;
@@ -13,23 +13,23 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use kube::config::{KubeConfigOptions, Kubeconfig};
-use regent_kube::access::Source;
-use regent_kube::{Access, ApiError};
+use regent_kube::client::Source;
+use regent_kube::{ApiError, KubeClient};
 use regent_testkit::assert_in_time;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-/// The longest that anything may take.
-pub(crate) const LIMIT: Duration = Duration::from_secs(30);
+/// Applies to every request and wait.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The API server, as its administrator.
+/// Administrator access to the API server.
 pub(crate) struct Server {
-    pub(crate) admin: Access,
+    pub(crate) admin: KubeClient,
     pub(crate) config: kube::Config,
     pub(crate) namespace: String,
 }
 
-/// `None` says that live tests are left out.
+/// `None` if live tests are skipped.
 pub(crate) async fn server() -> Option<Server> {
     if std::env::var("REGENT_LIVE").is_ok_and(|value| value == "0") {
         eprintln!("SKIPPED: REGENT_LIVE=0");
@@ -37,53 +37,51 @@ pub(crate) async fn server() -> Option<Server> {
     }
     let path = std::env::var_os("REGENT_TEST_KUBECONFIG").map(PathBuf::from);
     let path = path.expect("set REGENT_TEST_KUBECONFIG to the kubeconfig that `chaos/kube/up.sh --level api` names");
-    // Twice is an error that says so; the provider is the same.
-    let _already = rustls::crypto::ring::default_provider().install_default();
+    // A second installation fails harmlessly, because the provider is the same.
+    let _already_installed = rustls::crypto::ring::default_provider().install_default();
     let kubeconfig = Kubeconfig::read_from(&path).expect("a kubeconfig");
     let config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await.expect("a context");
-    let admin = Access::open(Source::Config(Box::new(config.clone())), LIMIT).expect("a client");
+    let admin = KubeClient::open(Source::Config(Box::new(config.clone())), TIMEOUT).expect("a client");
     static NEXT: AtomicU32 = AtomicU32::new(1);
     let namespace = format!("regent-kube-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
     let server = Server { admin, config, namespace };
     server
-        .make("/api/v1/namespaces", json!({ "metadata": { "name": server.namespace, "labels": { "regent.dev/test": "api" } } }))
+        .create("/api/v1/namespaces", json!({ "metadata": { "name": server.namespace, "labels": { "regent.dev/test": "api" } } }))
         .await;
     Some(server)
 }
 
-/// Waits until `look` finds what it looks for.
-pub(crate) async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut look: impl FnMut() -> F) -> T {
-    let end = Instant::now() + LIMIT;
+/// Polls until `check` returns a value.
+pub(crate) async fn wait_for<T, F: Future<Output = Option<T>>>(condition: &str, mut check: impl FnMut() -> F) -> T {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(found) = look().await {
+        if let Some(found) = check().await {
             return found;
         }
-        assert_in_time!(Instant::now() < end, "not within {LIMIT:?}: {what}");
+        assert_in_time!(Instant::now() < deadline, "not within {TIMEOUT:?}: {condition}");
         sleep(Duration::from_millis(20)).await;
     }
 }
 
-// === impl Server ===
-
 impl Server {
-    pub(crate) fn slices(&self) -> String {
+    pub(crate) fn slices_path(&self) -> String {
         format!("/apis/discovery.k8s.io/v1/namespaces/{}/endpointslices", self.namespace)
     }
 
     pub(crate) fn slice_path(&self) -> String {
-        format!("{}/db-primary-v4", self.slices())
+        format!("{}/db-primary-v4", self.slices_path())
     }
 
-    pub(crate) fn core(&self, rest: &str) -> String {
+    pub(crate) fn core_path(&self, rest: &str) -> String {
         format!("/api/v1/namespaces/{}/{rest}", self.namespace)
     }
 
-    pub(crate) async fn make(&self, path: &str, object: Value) -> Value {
+    pub(crate) async fn create(&self, path: &str, object: Value) -> Value {
         self.admin.post(path, &object).await.unwrap_or_else(|error| panic!("{path}: {error}: {object}"))
     }
 
-    /// A slice as the controller makes it, if `manager` is `regent`.
-    pub(crate) fn made_slice(name: &str, manager: &str) -> Value {
+    /// An empty EndpointSlice. If `manager` is `regent`, it is what the controller creates.
+    pub(crate) fn new_slice(name: &str, manager: &str) -> Value {
         let labels = json!({
             "app.kubernetes.io/managed-by": manager,
             "kubernetes.io/service-name": "db-primary",
@@ -96,41 +94,42 @@ impl Server {
         })
     }
 
-    /// Service, slice and ConfigMap as the controller makes them.
-    pub(crate) async fn cluster(&self) {
+    /// Creates the Service, EndpointSlice and ConfigMap as the controller does.
+    pub(crate) async fn create_cluster(&self) {
         let service = json!({
             "metadata": { "name": "db-primary", "labels": { "app.kubernetes.io/managed-by": "regent" } },
             "spec": { "ports": [{ "name": "db", "port": 3306 }] },
         });
-        self.make(&self.core("services"), service).await;
-        self.make(&self.slices(), Self::made_slice("db-primary-v4", "regent")).await;
-        self.make(&self.core("configmaps"), json!({ "metadata": { "name": "db-regent" } })).await;
+        self.create(&self.core_path("services"), service).await;
+        self.create(&self.slices_path(), Self::new_slice("db-primary-v4", "regent")).await;
+        self.create(&self.core_path("configmaps"), json!({ "metadata": { "name": "db-regent" } })).await;
     }
 
     pub(crate) async fn slice(&self) -> Value {
         self.admin.get(&self.slice_path()).await.expect("the slice")
     }
 
-    /// Epoch and holder of the slice, and the pod that it leads to.
-    pub(crate) async fn named(&self) -> (String, String, Vec<String>) {
+    /// The slice's epoch, holder and endpoint pods.
+    pub(crate) async fn slice_state(&self) -> (String, String, Vec<String>) {
         let slice = self.slice().await;
-        let note = |name: &str| slice["metadata"]["annotations"][name].as_str().unwrap_or_default().to_owned();
+        let annotation = |name: &str| slice["metadata"]["annotations"][name].as_str().unwrap_or_default().to_owned();
         let endpoints = slice["endpoints"].as_array().cloned().unwrap_or_default();
         let pods = endpoints.iter().map(|endpoint| endpoint["targetRef"]["name"].as_str().unwrap_or_default().to_owned());
-        (note("regent.dev/epoch"), note("regent.dev/holder"), pods.collect())
+        (annotation("regent.dev/epoch"), annotation("regent.dev/holder"), pods.collect())
     }
 
-    /// A service account with these rules, and a client that is it.
+    /// Creates a service account with these rules, and returns a configuration that authenticates as it.
     pub(crate) async fn account(&self, name: &str, rules: Value) -> kube::Config {
-        self.make(&self.core("serviceaccounts"), json!({ "metadata": { "name": name } })).await;
+        self.create(&self.core_path("serviceaccounts"), json!({ "metadata": { "name": name } })).await;
         let rbac = format!("/apis/rbac.authorization.k8s.io/v1/namespaces/{}", self.namespace);
-        self.make(&format!("{rbac}/roles"), json!({ "metadata": { "name": name }, "rules": rules })).await;
+        self.create(&format!("{rbac}/roles"), json!({ "metadata": { "name": name }, "rules": rules })).await;
         let subject = json!({ "kind": "ServiceAccount", "name": name, "namespace": self.namespace });
         let role = json!({ "apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": name });
         let binding = json!({ "metadata": { "name": name }, "subjects": [subject], "roleRef": role });
-        self.make(&format!("{rbac}/rolebindings"), binding).await;
-        let asked = self.make(&self.core(&format!("serviceaccounts/{name}/token")), json!({ "spec": { "audiences": [] } })).await;
-        let token = asked["status"]["token"].as_str().expect("a token").to_owned();
+        self.create(&format!("{rbac}/rolebindings"), binding).await;
+        let reply =
+            self.create(&self.core_path(&format!("serviceaccounts/{name}/token")), json!({ "spec": { "audiences": [] } })).await;
+        let token = reply["status"]["token"].as_str().expect("a token").to_owned();
         let auth = serde_json::from_value(json!({ "token": token })).expect("a way to say who one is");
         let mut config = self.config.clone();
         config.auth_info = auth;
@@ -138,12 +137,12 @@ impl Server {
     }
 }
 
-/// A client by `config` with the agent's time-out.
-pub(crate) fn access(config: &kube::Config) -> Access {
-    Access::open(Source::Config(Box::new(config.clone())), Duration::from_secs(2)).expect("a client")
+/// A client with the agent's timeout.
+pub(crate) fn kube_client(config: &kube::Config) -> KubeClient {
+    KubeClient::open(Source::Config(Box::new(config.clone())), Duration::from_secs(2)).expect("a client")
 }
 
-/// Whether the server refuses for want of a right.
+/// Whether the server denied permission.
 pub(crate) fn is_denied<T>(result: &Result<T, ApiError>) -> bool {
     matches!(result, Err(ApiError::Denied(_)))
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use regent_archive::paged::UploadOptions;
-use regent_archive::{Keep, Limits, Schedule, StoreSettings};
+use regent_archive::{Limits, RetentionPolicy, Schedule, StoreSettings};
 use regent_core::EngineKind;
 use regent_journal::disposal::check_deadline;
 use serde::Deserialize;
@@ -54,7 +54,7 @@ pub struct Backup {
     /// Retention. `keep.days` is the point-in-time recovery window, at least 1. Beyond it, Regent keeps the newest base backup of
     /// each of `keep.weeks` weeks and `keep.months` months. Default: 7 days, 4 weeks, 12 months.
     #[serde(default)]
-    pub keep: Keep,
+    pub keep: RetentionPolicy,
     /// [Disposal deadline](../backup/backups.md#disposal-deadline) in days. Older backups are deleted, even the last one. `keep`
     /// must fit within it. Default: none.
     #[serde(default)]
@@ -97,10 +97,7 @@ fn default_interval() -> u64 {
     5
 }
 
-// === impl Backup ===
-
 impl Backup {
-    /// The store's own settings.
     pub fn settings(&self) -> StoreSettings {
         let Self { store, options_file, key_file, .. } = self.clone();
         StoreSettings { store, options_file, key_file }
@@ -127,10 +124,10 @@ impl Backup {
                 "member: MariaDB cannot be copied over the network; add `method: stream`, and the backup host runs the drills",
             ),
         ];
-        rules.iter().find(|(holds, _)| !holds).map_or(Ok(()), |(_, rule)| Err(format!("backup.{rule}")))
+        rules.iter().find(|(is_met, _)| !is_met).map_or(Ok(()), |(_, rule)| Err(format!("backup.{rule}")))
     }
 
-    /// Refuses what cannot work; the store itself is not asked.
+    /// Validates the section without contacting the repository.
     pub(super) fn check(&self, cluster: &str, engine: EngineKind) -> Result<(), String> {
         self.check_base_backups(engine)?;
         if !(1..=3600).contains(&self.interval_s) {
@@ -146,12 +143,13 @@ impl Backup {
             check_deadline(days, [keep[0] + u64::from(self.full_every_days.unwrap_or(0)), 0, 0])
                 .map_err(|_| "backup.dispose_after_days: must be more than keep.days plus full_every_days".to_owned())?;
         }
-        if let Some(folder) = self.scratch.as_ref().filter(|folder| !folder.is_absolute() || folder.parent().is_none()) {
-            return Err(format!("backup.scratch: {} is not an absolute path of a directory", folder.display()));
+        if let Some(dir) = self.scratch.as_ref().filter(|dir| !dir.is_absolute() || dir.parent().is_none()) {
+            return Err(format!("backup.scratch: {} is not an absolute path of a directory", dir.display()));
         }
-        Schedule::read(self.at.as_deref(), cluster).map_err(|error| format!("backup.at: {error}"))?;
+        Schedule::parse(self.at.as_deref(), cluster).map_err(|error| format!("backup.at: {error}"))?;
         for (key, at) in [("drill_at", &self.drill_at), ("scrub_at", &self.scrub_at), ("dump_at", &self.dump_at)] {
-            Schedule::read(at.as_deref().filter(|at| *at != "off"), cluster).map_err(|error| format!("backup.{key}: {error}"))?;
+            Schedule::parse(at.as_deref().filter(|at| *at != "off"), cluster)
+                .map_err(|error| format!("backup.{key}: {error}"))?;
         }
         Ok(())
     }
@@ -193,7 +191,7 @@ impl Config {
         self.backup.as_ref().map(|backup| Limits::new(backup.threads, backup.max_rate_mb)).unwrap_or_default()
     }
 
-    /// Somebody waits for a restore, so it has no rate limit.
+    /// A restore is urgent, so it has no rate limit.
     pub fn restore_limits(&self) -> Limits {
         Limits::new(self.backup.as_ref().and_then(|backup| backup.threads), None)
     }

@@ -6,15 +6,12 @@ use regent_core::EngineKind;
 
 use super::{Config, Me};
 
-// === impl Config ===
-
 impl Config {
-    /// Refuses what cannot work, in one message that names the thing and the remedy. [`Config::load`] has done it; whoever
-    /// builds settings in code does it before they are used.
+    /// Returns the first problem, with its remedy. [`Config::load`] calls it. Call it yourself on a configuration built in code.
     pub fn check(&self) -> Result<(), String> {
         self.settings.check().map_err(|error| format!("settings: {error}"))?;
         if self.settings.max_backlog_ms > 0 && self.engine == EngineKind::Postgres {
-            return Err(format!("settings: {}", regent_core::settings::NO_BRAKE));
+            return Err(format!("settings: {}", regent_core::settings::THROTTLE_UNSUPPORTED));
         }
         if !(0.0..=50.0).contains(&self.verify_percent) {
             return Err(format!("verify_percent: must be from 0 (off) to 50, not {}", self.verify_percent));
@@ -48,7 +45,7 @@ impl Config {
                 return Err(format!("members: {} needs `database: host:port`, or `witness: true`", member.name));
             }
         }
-        self.check_own(&ids)?;
+        self.check_member(&ids)?;
         super::notifications::check(&self.notifications)?;
         self.backup.as_ref().map_or(Ok(()), |backup| backup.check(&self.cluster, self.engine))?;
         self.check_backup_host()?;
@@ -59,8 +56,8 @@ impl Config {
         Ok(())
     }
 
-    /// This member's own entry, or what stands for it.
-    fn check_own(&self, ids: &BTreeSet<u64>) -> Result<(), String> {
+    /// Validates this member's entry in `members`, or its `member` section if it has no entry.
+    fn check_member(&self, ids: &BTreeSet<u64>) -> Result<(), String> {
         let Me { id, name, peer, api, database } = &self.member;
         if name.is_empty() {
             return Err("member: `name` is required".to_owned());

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use regent_core::MemberId;
-use regent_core::server_settings::plain_name;
+use regent_core::server_settings::canonical_name;
 use regent_engine::Config as EngineConfig;
-use regent_engine::client_rules::{Place, RulesSource};
-use regent_engine::config::{Application, Other};
+use regent_engine::client_rules::{RulesSource, TextSource};
+use regent_engine::config::{Application, ExtraAccount};
 use regent_engine::postgres::InitdbArgs;
 use serde::Deserialize;
 
 use super::Config;
-use super::passwords::{read_given, read_secret};
+use super::passwords::{read_secret, read_user_password};
 
 /// What temporary servers may do outside their own directories, for example to reach encryption keys.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -24,7 +24,6 @@ pub(crate) struct SandboxExceptions {
     pub(crate) network: bool,
 }
 
-/// The database server.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Database {
@@ -63,7 +62,7 @@ pub struct Database {
     pub root_password_file: Option<PathBuf>,
     /// MySQL and MariaDB: host pattern from which `root` may connect, in addition to the socket. `%` allows any host. `localhost`
     /// is [safer](../security/threat-model.md). Default: `%`.
-    #[serde(default = "everywhere")]
+    #[serde(default = "any_host")]
     pub root_host: String,
     /// Database to create at bootstrap if `application` is not set. Default: none.
     #[serde(default)]
@@ -103,7 +102,6 @@ pub struct Database {
     pub client_maps_file: Option<PathBuf>,
 }
 
-/// The application's account.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ApplicationConfig {
@@ -122,7 +120,7 @@ pub struct ApplicationConfig {
     pub reader: Option<OtherConfig>,
 }
 
-/// An account beside the application's.
+/// An additional account for the application's database: its owner or its reader.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OtherConfig {
@@ -133,7 +131,6 @@ pub struct OtherConfig {
     pub password_file: Option<PathBuf>,
 }
 
-/// The supervisor.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Supervisor {
@@ -151,7 +148,7 @@ pub struct Supervisor {
     pub root: Option<PathBuf>,
 }
 
-fn everywhere() -> String {
+fn any_host() -> String {
     "%".to_owned()
 }
 
@@ -159,18 +156,16 @@ fn default_cache() -> u64 {
     64
 }
 
-// === impl Database ===
-
 impl Database {
-    /// Where people's own rules for clients stand.
+    /// The source of the user's client authentication rules.
     pub fn rules_source(&self) -> Result<Option<RulesSource>, String> {
-        let one = |name: &str, text: &Option<String>, file: &Option<PathBuf>| match (text, file) {
+        let source = |name: &str, text: &Option<String>, file: &Option<PathBuf>| match (text, file) {
             (Some(_), Some(_)) => Err(format!("database: give {name} or {name}_file, not both")),
-            (Some(text), None) => Ok(Some(Place::Text(text.clone()))),
-            (None, file) => Ok(file.clone().map(Place::File)),
+            (Some(text), None) => Ok(Some(TextSource::Text(text.clone()))),
+            (None, file) => Ok(file.clone().map(TextSource::File)),
         };
-        let rules = one("client_rules", &self.client_rules, &self.client_rules_file)?;
-        let maps = one("client_maps", &self.client_maps, &self.client_maps_file)?;
+        let rules = source("client_rules", &self.client_rules, &self.client_rules_file)?;
+        let maps = source("client_maps", &self.client_maps, &self.client_maps_file)?;
         if rules.is_none() && maps.is_some() {
             return Err("database.client_maps: requires client_rules that use the maps".to_owned());
         }
@@ -178,16 +173,12 @@ impl Database {
     }
 }
 
-// === impl OtherConfig ===
-
 impl OtherConfig {
-    fn read(&self) -> Result<Other, String> {
-        let password = self.password_file.as_deref().map(read_given).transpose()?;
-        Ok(Other { user: self.user.clone(), password })
+    fn read(&self) -> Result<ExtraAccount, String> {
+        let password = self.password_file.as_deref().map(read_user_password).transpose()?;
+        Ok(ExtraAccount { user: self.user.clone(), password })
     }
 }
-
-// === impl Config ===
 
 impl Config {
     /// The server's port and admin port; 0 where there is none.
@@ -195,27 +186,30 @@ impl Config {
         self.database.as_ref().map_or([0, 0], |database| [database.port, database.admin_port])
     }
 
-    /// Adds what stands in the file of server settings.
-    pub fn take_server_settings(&mut self) -> Result<(), String> {
+    /// Merges `server_settings_file` into `server_settings`, which takes precedence.
+    pub fn merge_settings_file(&mut self) -> Result<(), String> {
         let Some(database) = &mut self.database else { return Ok(()) };
         let Some(file) = &database.server_settings_file else { return Ok(()) };
-        let wrong = |why: String| {
-            format!("database.server_settings_file: {}: {why}; copy it from the member whose data were adopted", file.display())
+        let invalid = |reason: String| {
+            format!(
+                "database.server_settings_file: {}: {reason}; copy it from the member whose data were adopted",
+                file.display()
+            )
         };
-        let text = std::fs::read_to_string(file).map_err(|error| wrong(error.to_string()))?;
-        let more: BTreeMap<String, String> = serde_saphyr::from_str(&text).map_err(|error| wrong(error.to_string()))?;
-        let given: BTreeSet<String> = database.server_settings.keys().map(|name| plain_name(name)).collect();
-        database.server_settings.extend(more.into_iter().filter(|(name, _)| !given.contains(&plain_name(name))));
+        let text = std::fs::read_to_string(file).map_err(|error| invalid(error.to_string()))?;
+        let from_file: BTreeMap<String, String> = serde_saphyr::from_str(&text).map_err(|error| invalid(error.to_string()))?;
+        let given: BTreeSet<String> = database.server_settings.keys().map(|name| canonical_name(name)).collect();
+        database.server_settings.extend(from_file.into_iter().filter(|(name, _)| !given.contains(&canonical_name(name))));
         Ok(())
     }
 
-    /// What the engine is told; reads the password files.
+    /// Reads the password files. Returns `None` for a member without a database.
     pub fn engine_config(&self, id: MemberId) -> Result<Option<EngineConfig>, String> {
         let Some(database) = &self.database else { return Ok(None) };
         let application = match &database.application {
             Some(application) => Some(Application {
                 user: application.user.clone(),
-                password: read_given(&application.password_file)?,
+                password: read_user_password(&application.password_file)?,
                 database: application.database.clone(),
                 owner: application.owner.as_ref().map(OtherConfig::read).transpose()?,
                 reader: application.reader.as_ref().map(OtherConfig::read).transpose()?,
@@ -237,7 +231,7 @@ impl Config {
             admin_password: read_secret(&database.admin_password_file)?,
             replication_password: read_secret(&database.replication_password_file)?,
             application,
-            root_password: database.root_password_file.as_deref().map(read_given).transpose()?,
+            root_password: database.root_password_file.as_deref().map(read_user_password).transpose()?,
             root_host: database.root_host.clone(),
             database: database.name.clone(),
             initdb_args: initdb.good,

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use regent_core::EngineKind;
-use regent_core::server_settings::{check, plain_name};
+use regent_core::server_settings::{canonical_name, check};
 use regent_sys::fs;
 
 use super::Config;
+pub use crate::compat::config_ignored_files::*;
 
-/// Where packages put them; `*` stands for any beginning of a name.
-const FAMILY: [&str; 6] = [
+/// The packages' default locations. `*` matches any prefix of a name.
+const MYSQL_PATTERNS: [&str; 6] = [
     "etc/my.cnf",
     "etc/my.cnf.d/*.cnf",
     "etc/mysql/my.cnf",
@@ -18,10 +19,10 @@ const FAMILY: [&str; 6] = [
     "etc/mysql/mysql.conf.d/*.cnf",
     "etc/mysql/mariadb.conf.d/*.cnf",
 ];
-const POSTGRES: [&str; 2] = ["etc/postgresql/*/*/postgresql.conf", "etc/postgresql/*/*/conf.d/*.conf"];
+const POSTGRES_PATTERNS: [&str; 2] = ["etc/postgresql/*/*/postgresql.conf", "etc/postgresql/*/*/conf.d/*.conf"];
 
-/// Of the packages' own places, or other files.
-const NO_MATTER: [&str; 8] = [
+/// Parameters that only name package directories or include other files.
+const IRRELEVANT: [&str; 8] = [
     "basedir",
     "character_sets_dir",
     "include",
@@ -32,17 +33,17 @@ const NO_MATTER: [&str; 8] = [
     "stats_temp_directory",
 ];
 
-/// Which settings stand in such files and not in the agent's own, in a line for people. Regent's own are left out.
-pub fn settings(config: &Config) -> Option<String> {
+/// Lists the parameters that these files set and the agent's configuration lacks, except those that Regent manages.
+pub fn warning(config: &Config) -> Option<String> {
     let database = config.database.as_ref()?;
     let root = config.supervisor.as_ref().and_then(|supervisor| supervisor.root.clone()).unwrap_or_else(|| "/".into());
-    let mut given: BTreeSet<String> = database.server_settings.keys().map(|name| plain_name(name)).collect();
+    let mut given: BTreeSet<String> = database.server_settings.keys().map(|name| canonical_name(name)).collect();
     // An adoption has moved most of PostgreSQL's parameters there.
     given.extend(names(config.engine, &fs::read_to_string(database.data_dir.join("postgresql.conf")).unwrap_or_default()));
-    let places: &[&str] = if config.engine == EngineKind::Postgres { &POSTGRES } else { &FAMILY };
-    let found: Vec<String> = places
+    let patterns: &[&str] = if config.engine == EngineKind::Postgres { &POSTGRES_PATTERNS } else { &MYSQL_PATTERNS };
+    let found: Vec<String> = patterns
         .iter()
-        .flat_map(|place| files(&root, place))
+        .flat_map(|pattern| glob(&root, pattern))
         .filter_map(|file| {
             let text = fs::read_to_string(&file).ok()?;
             let mut names = names(config.engine, &text);
@@ -55,35 +56,35 @@ pub fn settings(config: &Config) -> Option<String> {
     (!found.is_empty()).then(|| format!("The server does not read {}: {remedy}", found.join(", ")))
 }
 
-fn files(root: &Path, place: &str) -> Vec<PathBuf> {
-    place.split('/').fold(vec![root.to_owned()], |found, part| match part.strip_prefix('*') {
+fn glob(root: &Path, pattern: &str) -> Vec<PathBuf> {
+    pattern.split('/').fold(vec![root.to_owned()], |found, part| match part.strip_prefix('*') {
         None => found.iter().map(|path| path.join(part)).filter(|path| path.exists()).collect(),
-        Some(end) => found.iter().flat_map(|folder| entries(folder, end)).collect(),
+        Some(suffix) => found.iter().flat_map(|dir| entries(dir, suffix)).collect(),
     })
 }
 
-fn entries(folder: &Path, end: &str) -> Vec<PathBuf> {
-    let all = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
-    let mut all: Vec<PathBuf> = all.filter(|path| path.to_string_lossy().ends_with(end)).collect();
+fn entries(dir: &Path, suffix: &str) -> Vec<PathBuf> {
+    let all = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut all: Vec<PathBuf> = all.filter(|path| path.to_string_lossy().ends_with(suffix)).collect();
     all.sort();
     all
 }
 
-/// The names that a file gives the server, and that are a user's to give.
+/// The server parameters in a file that users are allowed to set.
 fn names(engine: EngineKind, text: &str) -> BTreeSet<String> {
-    let mut counts = engine == EngineKind::Postgres;
+    let mut applies = engine == EngineKind::Postgres;
     let mut names = BTreeSet::new();
     for line in text.lines().map(str::trim) {
         if engine != EngineKind::Postgres
             && let Some(section) = line.strip_prefix('[').and_then(|line| line.split(']').next())
         {
-            counts = is_the_servers(section);
+            applies = is_server_section(section);
             continue;
         }
         let name = line.split(|letter: char| letter == '=' || letter == '#' || letter.is_whitespace()).next().unwrap_or_default();
-        let name = plain_name(name);
-        // Comments and `!include` are no names.
-        if counts && !NO_MATTER.contains(&name.as_str()) && check(engine, &name).is_ok() {
+        let name = canonical_name(name);
+        // Comments and `!include` lines fail the name check.
+        if applies && !IRRELEVANT.contains(&name.as_str()) && check(engine, &name).is_ok() {
             names.insert(name);
         }
     }
@@ -91,7 +92,7 @@ fn names(engine: EngineKind, text: &str) -> BTreeSet<String> {
 }
 
 /// `[mysqld]`, `[mariadb-11.8]`; not `[mariadb-dump]`.
-fn is_the_servers(section: &str) -> bool {
+fn is_server_section(section: &str) -> bool {
     let section = section.trim();
     let (program, version) = section.split_once('-').unwrap_or((section, ""));
     ["mysqld", "server", "mariadb", "mariadbd"].contains(&program) && version.chars().all(|c| c.is_ascii_digit() || c == '.')
@@ -102,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_that_people_keep_where_no_server_reads_them_are_named() {
+    fn user_parameters_in_server_sections_are_listed() {
         let text = "[client]\nport=3306\n[mysqld]\n# old=1\nport = 3306\nmax-connections= 500\nskip-name-resolve\n\
                     !includedir /etc/mysql/conf.d/\n[mysqldump]\nquick\n[mariadb-11.8]\nsql_mode=ANSI # as ever\n";
         let found = |engine| names(engine, text).into_iter().collect::<Vec<_>>().join(" ");
@@ -112,14 +113,14 @@ mod tests {
     }
 
     #[test]
-    fn files_are_found_wherever_packages_put_them() {
+    fn files_are_found_in_package_locations() {
         let root = tempfile::tempdir().expect("a directory");
-        let folder = root.path().join("etc/postgresql/17/main/conf.d");
-        fs::create_dir_all(&folder).expect("a folder");
+        let dir = root.path().join("etc/postgresql/17/main/conf.d");
+        fs::create_dir_all(&dir).expect("a folder");
         for name in ["mine.conf", "mine.old"] {
-            fs::write(folder.join(name), "").expect("a file");
+            fs::write(dir.join(name), "").expect("a file");
         }
-        let found: Vec<PathBuf> = POSTGRES.iter().flat_map(|place| files(root.path(), place)).collect();
-        assert_eq!(found, [folder.join("mine.conf")]);
+        let found: Vec<PathBuf> = POSTGRES_PATTERNS.iter().flat_map(|pattern| glob(root.path(), pattern)).collect();
+        assert_eq!(found, [dir.join("mine.conf")]);
     }
 }

@@ -1,11 +1,11 @@
 //! Rewrites YAML parser errors for operators.
 
-/// Characters that look like a space, or like nothing, and are none: word processors and web pages make them.
+/// Invisible or space-like characters that come from word processors and web pages.
 const LOOKALIKES: [char; 7] = ['\u{a0}', '\u{2007}', '\u{202f}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{feff}'];
 
-/// The words for `error`, which the parser met at `line` (from 1) of `text`.
-pub(crate) fn words(text: &str, line: Option<usize>, error: &str) -> String {
-    // The parser stumbles over it there, or one line later.
+/// A message for the parser's `error` at `line` (1-based) of `text`.
+pub(crate) fn explain(text: &str, line: Option<usize>, error: &str) -> String {
+    // The parser fails on the faulty line or on the next one.
     let near = |number: usize| line.is_none_or(|line| number <= line && line <= number + 1);
     let lookalike = text.lines().enumerate().find_map(|(index, content)| {
         let found = content.chars().find(|letter| LOOKALIKES.contains(letter))?;
@@ -27,7 +27,7 @@ pub(crate) fn words(text: &str, line: Option<usize>, error: &str) -> String {
     error.to_owned()
 }
 
-/// `key:` with nothing behind it, or nothing but a comment; in braces the last such key.
+/// Finds a `key:` that is followed by nothing but a comment. In a flow mapping, returns the last such key.
 fn key_without_value(line: &str) -> Option<&str> {
     let line = line.split(" #").next().unwrap_or(line);
     let mut pieces = line.split([',', '{', '}']).map(str::trim).filter(|piece| !piece.is_empty());
@@ -38,25 +38,25 @@ fn key_without_value(line: &str) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use super::words;
+    use super::explain;
 
     #[test]
-    fn a_space_that_is_none_is_told_with_its_line() {
+    fn lookalike_space_is_reported_with_its_line() {
         let text = "cluster: demo\nengine:\u{a0}mysql\nmember:\n";
-        assert!(words(text, Some(3), "expected mapping start").starts_with("line 2 has a character"), "{text}");
-        assert_eq!(words(text, Some(9), "unknown field"), "unknown field", "far away it is not the cause");
+        assert!(explain(text, Some(3), "expected mapping start").starts_with("line 2 has a character"), "{text}");
+        assert_eq!(explain(text, Some(9), "unknown field"), "unknown field", "far away it is not the cause");
     }
 
     #[test]
-    fn a_key_without_a_value_is_named() {
+    fn key_without_value_is_reported() {
         let null = "cannot deserialize null into string; use Option<String>";
         for (line, key) in [("cluster:", "cluster"), ("  name:   # later", "name"), ("member: { id: 1, name: }", "name")] {
-            assert!(words(line, Some(1), null).contains(&format!("`{key}` has no value")), "{}", words(line, Some(1), null));
+            assert!(explain(line, Some(1), null).contains(&format!("`{key}` has no value")), "{}", explain(line, Some(1), null));
         }
     }
 
     #[test]
-    fn a_tab_is_named() {
-        assert!(words("member:\n\tname: m1\n", Some(2), "bad").contains("line 2 begins with a tab"));
+    fn tab_indentation_is_reported() {
+        assert!(explain("member:\n\tname: m1\n", Some(2), "bad").contains("line 2 begins with a tab"));
     }
 }

@@ -1,23 +1,22 @@
-//! Files with a password.
+//! Reads password files.
 
 use std::path::Path;
 
 use regent_core::Reason;
 use regent_engine::Secret;
 
-/// The first line of a secret file of Regent's own; further ones are former passwords.
+/// Reads the first line of one of Regent's own password files. Further lines are former passwords.
 pub(super) fn read_secret(path: &Path) -> Result<Secret, String> {
-    // As it is: accounts may have been made with whatever it begins with.
+    // Leading characters are not trimmed, because existing accounts may have been created with them.
     Ok(Secret::in_file(read_password(path)?.lines().next().unwrap_or_default().trim_end(), path))
 }
 
-/// A password that people gave: what its file holds, without the end of its last line, as the images read theirs, and without the
-/// mark (U+FEFF) with which editors of Windows begin a file.
-pub fn read_given(path: &Path) -> Result<Secret, String> {
+/// Reads the whole file without its final newline, as the container images do, and without a byte order mark.
+pub fn read_user_password(path: &Path) -> Result<Secret, String> {
     let text = read_password(path)?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
     let text = text.strip_suffix('\n').map_or(text, |line| line.strip_suffix('\r').unwrap_or(line));
-    // It may be changed, while the agent runs.
+    // The file may change while the agent runs.
     Ok(Secret::in_file(text, path))
 }
 

@@ -5,11 +5,11 @@ use std::fmt;
 use std::path::PathBuf;
 
 use super::Config;
+pub use crate::compat::config_source::*;
 use crate::pod;
 
-// As the command line says it.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Source {
+pub struct ConfigSource {
     /// Read this member's configuration file. For a restore, use that of a bootstrap member.
     #[arg(long, env = "REGENT_CONFIG", required_unless_present = "kubernetes")]
     config: Option<PathBuf>,
@@ -18,13 +18,8 @@ pub struct Source {
     kubernetes: bool,
 }
 
-// === impl Source ===
-
-impl Source {
-    /// Reads and checks them.
-    ///
-    /// # Errors
-    /// What is wrong, and where.
+impl ConfigSource {
+    /// Reads and validates the configuration.
     pub fn load(&self) -> anyhow::Result<Config> {
         match &self.config {
             Some(path) => Ok(Config::load(path)?),
@@ -37,14 +32,11 @@ impl Source {
         self.config.as_ref().map_or_else(pod::settings, |path| Ok(Config::load_for_backups(path)?))
     }
 
-    /// Reads them without the file of server settings, which may still have to be written.
-    ///
-    /// # Errors
-    /// As [`Source::load`].
-    pub fn load_alone(&self) -> anyhow::Result<Config> {
+    /// The same without `server_settings_file`, which may not exist yet.
+    pub fn load_unmerged(&self) -> anyhow::Result<Config> {
         match &self.config {
-            Some(path) => Ok(Config::load_alone(path)?),
-            None => pod::sidecar::settings_alone(),
+            Some(path) => Ok(Config::load_unmerged(path)?),
+            None => pod::sidecar::adoption_settings(),
         }
     }
 
@@ -52,8 +44,8 @@ impl Source {
         self.config.is_none()
     }
 
-    /// For another command of the same member.
-    pub fn words(&self) -> Vec<OsString> {
+    /// The arguments that pass this source to another command.
+    pub fn to_args(&self) -> Vec<OsString> {
         match &self.config {
             Some(path) => vec!["--config".into(), path.into()],
             None => vec!["--kubernetes".into()],
@@ -61,8 +53,8 @@ impl Source {
     }
 }
 
-/// As people say it to a command.
-impl fmt::Display for Source {
+/// Formats it as command-line arguments.
+impl fmt::Display for ConfigSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.config {
             Some(path) => write!(f, "--config {}", path.display()),

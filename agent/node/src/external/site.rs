@@ -9,9 +9,9 @@
 //! Members replicate from a replica, because its data survive the loss of its primary. A primary also sends unacknowledged
 //! transactions, and a member that received them would need a reclone after a failover there.
 
-mod servers;
 #[cfg(test)]
 mod tests;
+mod trust;
 
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -20,10 +20,10 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use regent_certs::SignedBy;
 use regent_client::{Connection, Method, Reply, Request};
-use regent_core::line::Line;
+use regent_core::lineage::Lineage;
 use regent_core::replies::ErrorReply;
 use regent_core::requests::{HandOver, TakeBack};
-use regent_core::standby::{self, OtherSite, serving};
+use regent_core::standby::{self, OtherSite, serving_primary};
 use regent_core::state::HandedOver;
 use regent_core::view::ClusterView;
 use regent_core::{Clocks, EngineKind, Epoch};
@@ -33,83 +33,76 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use servers::Servers;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
+use trust::SiteTrust;
 
 use crate::clock;
+pub use crate::compat::external_site::*;
 use crate::config::SiteConfig;
 
-/// One member there answers within this.
-const ANSWERS: Duration = Duration::from_secs(1);
-/// A change is agreed on there within this.
-const CHANGES: Duration = Duration::from_secs(5);
-/// The same where the primary stops for it (PostgreSQL).
-const STOPS: Duration = Duration::from_secs(12);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// For the other site to commit a change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for PostgreSQL, whose primary must shut down for it.
+const PG_STOP_TIMEOUT: Duration = Duration::from_secs(12);
 const TOKEN_TIMEOUT: Duration = Duration::from_millis(200);
-const LOOK_AGAIN: Duration = Duration::from_millis(30);
-/// Who has heard nothing for so long may have missed one of the primaries there.
-const UNHEARD: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
+/// After this long without a reply from its leader, this agent may have missed one of the other site's primaries.
+const MAX_CONTACT_GAP: Duration = Duration::from_secs(10);
 
-/// How it is asked, and what it said last.
+/// An API client for the other site, with its last observed state.
 pub struct Site {
     api: Vec<String>,
     token_file: PathBuf,
     tls: Option<Arc<ClientConfig>>,
-    seen: RwLock<ObservedState>,
+    state: RwLock<ObservedState>,
 }
 
 #[derive(Default)]
 struct ObservedState {
     view: Option<ClusterView>,
-    /// Its leader has said so.
-    led: bool,
+    from_leader: bool,
     clock_offset_ms: i64,
-    now: Now,
-    /// Who was chosen by the last look.
-    next: Option<String>,
-    /// What there was when the own server was told from whom to receive.
-    followed: Option<Now>,
-    /// When its leader has told last.
-    heard: Option<Clocks>,
-    /// That was long ago once, and the own server has not been told anew from whom to receive.
-    missed: bool,
-    /// Since when its primary lacks what the own server holds.
-    lacks: Option<Instant>,
-    servers: Servers,
+    upstream: SiteUpstream,
+    /// The upstream that the last poll chose.
+    candidate: Option<String>,
+    /// The upstream that the local server was last configured with.
+    followed: Option<SiteUpstream>,
+    /// When its Raft leader last replied.
+    last_contact: Option<Clocks>,
+    /// Contact was lost for too long, and the local server has not been reconfigured since.
+    had_gap: bool,
+    /// Since when its primary has lacked transactions that the local server has.
+    behind_since: Option<Instant>,
+    servers: SiteTrust,
 }
 
-/// What members receive.
+/// The server and lineage that members replicate from.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Now {
-    /// From whom, `host:port`.
+pub struct SiteUpstream {
+    /// `host:port`.
     source: Option<String>,
-    /// Whose data, as of the newest epoch in which somebody served.
-    line: Option<Line>,
+    /// As of the newest epoch that had a serving primary.
+    lineage: Option<Lineage>,
 }
-
-// === impl ObservedState ===
 
 impl ObservedState {
-    /// There was an answer; `self.led` says whose.
-    fn hear(&mut self, now: Clocks) {
-        self.missed |= self.heard.is_some_and(|at| now.at_most_since(at) > UNHEARD);
-        // Others may tell what was long ago.
-        if self.led || self.heard.is_none() {
-            self.heard = Some(now);
+    /// Set `from_leader` first.
+    fn record_reply(&mut self, now: Clocks) {
+        self.had_gap |= self.last_contact.is_some_and(|at| now.at_most_since(at) > MAX_CONTACT_GAP);
+        // Replies of other members may be stale.
+        if self.from_leader || self.last_contact.is_none() {
+            self.last_contact = Some(now);
         }
     }
 }
 
-// === impl Now ===
-
-impl Now {
-    pub fn line(&self) -> Option<Line> {
-        self.line.clone()
+impl SiteUpstream {
+    pub fn lineage(&self) -> Option<Lineage> {
+        self.lineage.clone()
     }
 }
-
-// === impl Site ===
 
 impl Site {
     pub fn new(config: &SiteConfig) -> anyhow::Result<Self> {
@@ -120,7 +113,7 @@ impl Site {
                 roots.add(certificate).with_context(|| format!("trust {}", file.display()))?;
             }
             let provider = Arc::new(rustls::crypto::ring::default_provider());
-            // Its members are reached under whatever name.
+            // Its members may be reached under any host name, so only the CA is checked.
             let verifier = SignedBy::new(Arc::new(roots), &provider, |_| true);
             let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
             let config = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();
@@ -130,199 +123,203 @@ impl Site {
             api: config.api.clone(),
             token_file: config.token_file.clone(),
             tls: tls.transpose()?,
-            seen: RwLock::default(),
+            state: RwLock::default(),
         })
     }
 
-    /// What the cluster there says, by its leader's word where he is among those that answer.
+    /// Fetches the other site's newest status, preferring that of its Raft leader.
     ///
     /// # Errors
-    /// Nobody answers: why, each.
-    pub async fn look(&self) -> anyhow::Result<ClusterView> {
-        let asked = self.api.iter().map(|api| async move {
-            let told = async {
-                // By its own word: it may be known by another address here than there.
-                let own: Value = self.send(api, Request::get("/patroni")).await?.json()?;
+    /// No agent replies. Lists each failure.
+    pub async fn poll(&self) -> anyhow::Result<ClusterView> {
+        let requests = self.api.iter().map(|api| async move {
+            let result = async {
+                // Ask each agent whether it leads, because its address here may differ from the one in its own cluster.
+                let health: Value = self.send(api, Request::get("/patroni")).await?.json()?;
                 let reply = self.read_status(api, "/cluster").await?;
-                let theirs = reply.date.and_then(|date| u64::try_from(date.as_millisecond()).ok());
-                let clock_offset_ms = theirs.map_or(0, |theirs| standby::clock_offset_ms(theirs, clock::wall_ms()));
-                anyhow::Ok((own["regent"]["leader"] == true, reply.json::<ClusterView>()?, clock_offset_ms))
+                let remote_ms = reply.date.and_then(|date| u64::try_from(date.as_millisecond()).ok());
+                let clock_offset_ms = remote_ms.map_or(0, |remote_ms| standby::clock_offset_ms(remote_ms, clock::wall_ms()));
+                anyhow::Ok((health["regent"]["leader"] == true, reply.json::<ClusterView>()?, clock_offset_ms))
             };
-            let told = timeout(ANSWERS, told).await.map_err(|_| anyhow!("no answer"));
-            told.flatten().with_context(|| api.clone())
+            let result = timeout(REPLY_TIMEOUT, result).await.map_err(|_| anyhow!("no answer"));
+            result.flatten().with_context(|| api.clone())
         });
         let (mut best, mut failures): (Option<(bool, ClusterView, i64)>, _) = (None, Vec::new());
-        for answer in futures_util::future::join_all(asked).await {
-            match answer {
-                Ok((leads, view, offset)) => {
+        for outcome in futures_util::future::join_all(requests).await {
+            match outcome {
+                Ok((is_leader, view, offset)) => {
                     let beats = |(other, best, _): &(bool, ClusterView, i64)| {
-                        view.is_newer(best) || (leads && !other && !best.is_newer(&view))
+                        view.is_newer(best) || (is_leader && !other && !best.is_newer(&view))
                     };
                     if best.as_ref().is_none_or(beats) {
-                        best = Some((leads, view, offset));
+                        best = Some((is_leader, view, offset));
                     }
                 }
                 Err(error) => failures.push(format!("{error:#}")),
             }
         }
-        let (led, view, offset) = best.ok_or_else(|| anyhow!("no agent of the other site answers: {}", failures.join("; ")))?;
-        let mut seen = self.write();
-        (seen.view, seen.led, seen.clock_offset_ms) = (Some(view.clone()), led, offset);
-        seen.hear(clock::now());
-        let line = Line::of(&view);
-        if serving(&view).is_some() && seen.now.line.as_ref().is_none_or(|before| line.succeeds(before)) {
-            seen.now.line = Some(line);
+        let (from_leader, view, offset) =
+            best.ok_or_else(|| anyhow!("no agent of the other site answers: {}", failures.join("; ")))?;
+        let mut state = self.write();
+        (state.view, state.from_leader, state.clock_offset_ms) = (Some(view.clone()), from_leader, offset);
+        state.record_reply(clock::now());
+        let lineage = Lineage::of(&view);
+        if serving_primary(&view).is_some() && state.upstream.lineage.as_ref().is_none_or(|before| lineage.supersedes(before)) {
+            state.upstream.lineage = Some(lineage);
         }
         Ok(view)
     }
 
-    /// Looks once, and chooses from whom the own server receives, which holds so much. `has_ca`: people have named what verifies all there.
-    pub async fn scout(&self, mine: u64, has_ca: bool) {
-        let Ok(view) = self.look().await else { return };
-        let mut seen = self.write();
-        let trusts = |address: &str| has_ca || seen.servers.is_receivable(address, view.engine);
-        // Where nobody can be verified, whoever connects says why.
+    /// Polls once and selects the upstream. `local_amount` is the local server's position. `has_ca` means that a configured CA
+    /// verifies all servers.
+    pub async fn select_upstream(&self, local_amount: u64, has_ca: bool) {
+        let Ok(view) = self.poll().await else { return };
+        let mut state = self.write();
+        let trusts = |address: &str| has_ca || state.servers.can_be_upstream(address, view.engine);
+        // If no server can be verified, pick one anyway, so that the connection attempt reports the reason.
         let trusts_none = !view.members.iter().any(|member| trusts(&member.database_address));
-        let chosen = standby::choose_upstream(&view, seen.now.source.as_deref(), mine, |address| trusts_none || trusts(address));
-        // To change costs a moment: what one look has seen may have passed by the next.
-        let lasts = std::mem::replace(&mut seen.next, chosen.clone()) == chosen;
-        if chosen.is_some() && chosen != seen.now.source && (lasts || seen.now.source.is_none()) {
+        let chosen = standby::choose_upstream(&view, state.upstream.source.as_deref(), local_amount, |address| {
+            trusts_none || trusts(address)
+        });
+        // Switching interrupts replication, so two consecutive polls must agree.
+        let is_stable = std::mem::replace(&mut state.candidate, chosen.clone()) == chosen;
+        if chosen.is_some() && chosen != state.upstream.source && (is_stable || state.upstream.source.is_none()) {
             tracing::info!(source = chosen, "Replicating from this server of the other site");
-            seen.now.source = chosen;
+            state.upstream.source = chosen;
         }
     }
 
-    /// Who took the writes there when it was asked last, `host:port`.
+    /// The writable primary's `host:port` at the last poll.
     pub fn primary(&self) -> Option<String> {
-        Self::serving(self.read().view.as_ref()?)
+        Self::primary_in(self.read().view.as_ref()?)
     }
 
-    /// Who takes the writes there, `host:port`.
-    pub fn serving(view: &ClusterView) -> Option<String> {
-        serving(view).map(|member| member.database_address.clone())
+    /// The writable primary's `host:port`.
+    pub fn primary_in(view: &ClusterView) -> Option<String> {
+        serving_primary(view).map(|member| member.database_address.clone())
     }
 
-    /// Whether the last look was the leader's word. Others may tell what was long ago.
-    pub fn is_sure(&self) -> bool {
-        self.read().led
+    /// Whether the last status came from the Raft leader. Other members' may be stale.
+    pub fn is_from_leader(&self) -> bool {
+        self.read().from_leader
     }
 
     /// The last observation. Before the first one, the view is empty.
-    pub fn observed(&self, replicated: Option<Line>) -> OtherSite {
-        let seen = self.read();
-        let view = seen.view.clone().unwrap_or_default();
-        OtherSite { view, is_from_leader: seen.led, clock_offset_ms: seen.clock_offset_ms, replicated }
+    pub fn observed(&self, replicated: Option<Lineage>) -> OtherSite {
+        let state = self.read();
+        let view = state.view.clone().unwrap_or_default();
+        OtherSite { view, is_from_leader: state.from_leader, clock_offset_ms: state.clock_offset_ms, replicated }
     }
 
-    /// This cluster serves: when it follows again, somebody else may serve there.
-    pub fn forget(&self) {
+    /// Called when this cluster accepts writes. By the time it follows again, the other site may have another primary.
+    pub fn reset(&self) {
         *self.write() = ObservedState::default();
     }
 
     pub fn source(&self) -> Option<String> {
-        self.read().now.source.clone()
+        self.read().upstream.source.clone()
     }
 
-    /// Whose data it has; `None` while nobody has served there since this agent began to look.
-    pub fn line(&self) -> Option<Line> {
-        self.read().now.line.clone()
+    /// `None` until this agent has observed a serving primary there.
+    pub fn lineage(&self) -> Option<Lineage> {
+        self.read().upstream.lineage.clone()
     }
 
-    pub fn now(&self) -> Now {
-        self.read().now.clone()
+    pub fn upstream(&self) -> SiteUpstream {
+        self.read().upstream.clone()
     }
 
-    /// Whether the own server receives what there is by now.
+    /// Whether the local server replicates from the current upstream.
     pub fn is_followed(&self) -> bool {
-        let seen = self.read();
-        seen.followed.as_ref() == Some(&seen.now)
+        let state = self.read();
+        state.followed.as_ref() == Some(&state.upstream)
     }
 
-    /// Whether this agent has told the own server yet from whom to receive, and has heard of each primary there since.
-    pub fn is_joined(&self) -> bool {
-        let seen = self.read();
-        seen.followed.is_some() && !seen.missed
+    /// Whether this agent has configured the local server's upstream, and has observed every primary there since.
+    pub fn is_continuous(&self) -> bool {
+        let state = self.read();
+        state.followed.is_some() && !state.had_gap
     }
 
-    /// Whether the own server is to receive from somebody else by now, or what another primary there has kept.
-    pub fn has_moved(&self) -> bool {
-        let seen = self.read();
-        seen.followed.as_ref().is_some_and(|followed| *followed != seen.now)
+    /// Whether the upstream server or its lineage has changed since the local server was configured.
+    pub fn upstream_changed(&self) -> bool {
+        let state = self.read();
+        state.followed.as_ref().is_some_and(|followed| *followed != state.upstream)
     }
 
-    pub fn follows(&self, now: Now) {
-        let mut seen = self.write();
-        // What has come to light meanwhile was not compared yet.
-        seen.missed &= now != seen.now;
-        seen.followed = Some(now);
+    pub fn set_followed(&self, upstream: SiteUpstream) {
+        let mut state = self.write();
+        // A change that was observed meanwhile has not been compared yet.
+        state.had_gap &= upstream != state.upstream;
+        state.followed = Some(upstream);
     }
 
-    /// Notes whether its primary lacks what the own server holds. Returns for how long it has.
-    pub fn lacks(&self, lacks: bool) -> Duration {
-        let mut seen = self.write();
-        if !lacks {
-            seen.lacks = None;
+    /// Records whether its primary lacks transactions that the local server has. Returns for how long it has.
+    pub fn track_behind(&self, is_behind: bool) -> Duration {
+        let mut state = self.write();
+        if !is_behind {
+            state.behind_since = None;
             return Duration::ZERO;
         }
-        seen.lacks.get_or_insert_with(Instant::now).elapsed()
+        state.behind_since.get_or_insert_with(Instant::now).elapsed()
     }
 
-    /// Whether anything is there, be it well or not.
-    pub async fn listens(&self) -> bool {
+    /// Whether any of its agents or servers accepts a TCP connection, healthy or not.
+    pub async fn is_reachable(&self) -> bool {
         let members = self.read().view.as_ref().map(|view| view.members.clone()).unwrap_or_default();
         let databases = members.into_iter().map(|member| member.database_address).filter(|address| !address.is_empty());
         let all: Vec<String> = databases.chain(self.api.iter().cloned()).collect();
-        let tried = all.iter().map(|address| timeout(ANSWERS, TcpStream::connect(address)));
-        futures_util::future::join_all(tried).await.into_iter().any(|connected| matches!(connected, Ok(Ok(_))))
+        let probes = all.iter().map(|address| timeout(REPLY_TIMEOUT, TcpStream::connect(address)));
+        futures_util::future::join_all(probes).await.into_iter().any(|connected| matches!(connected, Ok(Ok(_))))
     }
 
-    /// Has nobody there take writes any more: the cluster `heir` is to take over. Returns all that was ever acknowledged there.
+    /// Stops writes on the other site for a cutover to `successor`. The returned position covers all acknowledged writes.
     ///
     /// # Errors
-    /// It may have stopped all the same: [`Site::take_back`].
-    pub async fn hand_over(&self, heir: &str, permit: &dyn Permit) -> anyhow::Result<HandedOver> {
-        let before = self.look().await?;
+    /// The site may have stopped anyway: see [`Site::undo_demote`].
+    pub async fn demote(&self, successor: &str, permit: &dyn Permit) -> anyhow::Result<HandedOver> {
+        let before = self.poll().await?;
         ensure!(permit.holds().await, "this agent is no longer the coordinator");
-        let patience = if before.engine == Some(EngineKind::Postgres) { STOPS } else { CHANGES };
-        let until = Instant::now() + patience;
-        let begun = self.change("/hand-over", &json!(HandOver { to: heir.to_owned(), dry_run: false })).await?;
-        // A member that lags behind may tell of a change before this one.
-        let ends: Epoch = serde_json::from_value(begun["epoch"].clone()).context("the other site's last epoch")?;
+        let max_wait = if before.engine == Some(EngineKind::Postgres) { PG_STOP_TIMEOUT } else { CHANGE_TIMEOUT };
+        let deadline = Instant::now() + max_wait;
+        let reply = self.send_change("/hand-over", &json!(HandOver { to: successor.to_owned(), dry_run: false })).await?;
+        // A lagging member may still report an earlier demotion.
+        let last_epoch: Epoch = serde_json::from_value(reply["epoch"].clone()).context("the other site's last epoch")?;
         loop {
-            let view = self.look().await?;
-            match standby::final_position(&view, heir, ends) {
+            let view = self.poll().await?;
+            match standby::final_position(&view, successor, last_epoch) {
                 Some(to) => return Ok(to.clone()),
-                _ if view.epoch == ends && view.remembers_more(&before) && view.switchover.is_none() => {
+                _ if view.epoch == last_epoch && view.has_later_history(&before) && view.switchover.is_none() => {
                     bail!("the other site remains active: {}", view.history.last().map_or("", |entry| &entry.why))
                 }
-                _ => ensure!(Instant::now() < until, "the other site has not stopped in time: {}", view.status),
+                _ => ensure!(Instant::now() < deadline, "the other site has not stopped in time: {}", view.status),
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Why it would not stop now.
-    pub async fn refusal(&self, heir: &str) -> Option<String> {
-        let asked = self.change("/hand-over", &json!(HandOver { to: heir.to_owned(), dry_run: true })).await;
-        asked.err().map(|error| format!("{error:#}"))
+    /// Why the site would refuse a demotion now.
+    pub async fn demote_refusal(&self, successor: &str) -> Option<String> {
+        let result = self.send_change("/hand-over", &json!(HandOver { to: successor.to_owned(), dry_run: true })).await;
+        result.err().map(|error| format!("{error:#}"))
     }
 
-    /// It goes on as before, if it has stopped for this cluster. The epoch was read before the permit was asked for: whoever closes it anew
-    /// makes another.
+    /// Resumes writes on the other site if it stopped for `successor`. The epoch is read before the permit is checked, so a later
+    /// demotion, which has another epoch, is not undone.
     ///
     /// # Errors
-    /// It may still stand still.
-    pub async fn take_back(&self, heir: &str, permit: &dyn Permit) -> anyhow::Result<()> {
-        let Some(epoch) = standby::stopped_for(&self.look().await?, heir) else { return Ok(()) };
+    /// The site may remain stopped.
+    pub async fn undo_demote(&self, successor: &str, permit: &dyn Permit) -> anyhow::Result<()> {
+        let Some(epoch) = standby::stopped_for(&self.poll().await?, successor) else { return Ok(()) };
         ensure!(permit.holds().await, "this agent is no longer the coordinator");
-        self.change("/take-back", &json!(TakeBack { epoch })).await.map(drop)
+        self.send_change("/take-back", &json!(TakeBack { epoch })).await.map(drop)
     }
 
-    /// Asked of one after the other until one has taken it. Each such change carries the epoch that it is for.
-    async fn change(&self, path: &str, body: &Value) -> anyhow::Result<Value> {
+    /// Tries each agent in turn until one accepts. Each change carries the epoch that it applies to.
+    async fn send_change(&self, path: &str, body: &Value) -> anyhow::Result<Value> {
         let mut failures = Vec::new();
         for api in &self.api {
-            match timeout(CHANGES, self.post(api, path, body)).await {
+            match timeout(CHANGE_TIMEOUT, self.post(api, path, body)).await {
                 Ok(Ok(value)) => return Ok(value),
                 Ok(Err(error)) => failures.push(format!("{api}: {error:#}")),
                 Err(_) => failures.push(format!("{api}: no answer")),
@@ -356,7 +353,7 @@ impl Site {
 
     async fn send(&self, api: &str, request: Request<'_>) -> anyhow::Result<Reply> {
         let tls = self.tls.clone().map(Into::into).zip(Some(ServerName::try_from("regent")?));
-        let reply = timeout(ANSWERS, Connection::open(api, tls)).await??.send(api, request).await?;
+        let reply = timeout(REPLY_TIMEOUT, Connection::open(api, tls)).await??.send(api, request).await?;
         ensure!(
             reply.status.is_success(),
             "{}",
@@ -366,10 +363,10 @@ impl Site {
     }
 
     fn read(&self) -> std::sync::RwLockReadGuard<'_, ObservedState> {
-        self.seen.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn write(&self) -> std::sync::RwLockWriteGuard<'_, ObservedState> {
-        self.seen.write().unwrap_or_else(PoisonError::into_inner)
+        self.state.write().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -5,54 +5,54 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use regent_consensus::identity::NEWCOMER_FILE;
-use regent_kube::{Access, ApiError, Founding, claim};
+use regent_consensus::identity::JOIN_NONCE_FILE;
+use regent_kube::{ApiError, BootstrapClaim, KubeClient, claim};
 use regent_sys::file::write_private;
 use regent_sys::fs;
 use tokio::time::sleep;
 
 use super::environment::Environment;
+pub use crate::compat::pod_bootstrap::*;
 
-/// Our nonce in the record; it is there from before the claim until the cluster is there, so that a crash in between is no end.
+/// This member's nonce for the claim. It exists from before the claim until bootstrap ends, so a crash is recoverable.
 const NONCE_FILE: &str = "founding";
-/// What a member that belongs to a cluster has.
-const RAFT: &str = "raft";
-/// Between attempts to reach the API server; without it nobody may found.
-const AGAIN: Duration = Duration::from_secs(1);
-/// The same, for a member that needs no answer.
-const AGAIN_LATER: Duration = Duration::from_secs(10);
-/// How often one attempt in vain is told.
-const TELL_EVERY: u32 = 10;
+const RAFT_DIR: &str = "raft";
+/// Between attempts to reach the API server, without which no member may bootstrap.
+const RETRY: Duration = Duration::from_secs(1);
+/// The same for a member that does not wait for the result.
+const BACKGROUND_RETRY: Duration = Duration::from_secs(10);
+/// One in this many failed attempts is logged.
+const LOG_EVERY: u32 = 10;
 
-/// Waits for the API server where this member may be the founder, and nowhere else.
-pub(super) async fn is_founder(environment: &Environment, access: &Access) -> anyhow::Result<bool> {
+/// Waits for the API server only if this member might be the bootstrap member.
+pub(super) async fn should_bootstrap(environment: &Environment, access: &KubeClient) -> anyhow::Result<bool> {
     let directory = &environment.state_dir;
     if environment.ordinal != 0 {
         return Ok(false);
     }
     if is_member(directory)? {
-        // With our nonce still there the founding was cut short: only a log without voters is founded again.
+        // A remaining nonce means an interrupted bootstrap. Only a Raft log without voters is bootstrapped again.
         return Ok(directory.join(NONCE_FILE).exists());
     }
     let nonce = nonce(directory)?;
     let (namespace, cluster) = (&environment.pod.namespace, &environment.cluster);
     let targets = environment.repoint.targets(cluster, &environment.pod, environment.slice_port);
-    let leading: Vec<String> = targets.iter().map(|target| target.path(namespace)).collect();
+    let target_paths: Vec<String> = targets.iter().map(|target| target.path(namespace)).collect();
     let mut attempts = 0;
     loop {
-        let error = match claim(access, (namespace, cluster), &nonce, &leading, super::OTHER_TIME).await {
-            Ok(Founding::Ours) => {
+        let error = match claim(access, (namespace, cluster), &nonce, &target_paths, super::API_TIMEOUT).await {
+            Ok(BootstrapClaim::Ours) => {
                 tracing::info!(cluster, "This member bootstraps the cluster");
                 return Ok(true);
             }
-            Ok(Founding::Taken) => {
+            Ok(BootstrapClaim::Taken) => {
                 tracing::info!(cluster, "The cluster is already bootstrapped; joining it");
-                forget(directory)?;
+                remove_nonce(directory)?;
                 return Ok(false);
             }
             Err(error) => error,
         };
-        if attempts % TELL_EVERY == 0 {
+        if attempts % LOG_EVERY == 0 {
             let remedy = match error {
                 ApiError::NotFound => "the controller creates it; is regent-controller running?",
                 ApiError::Denied(_) => "the pod's service account needs the Role that the controller creates",
@@ -61,12 +61,12 @@ pub(super) async fn is_founder(environment: &Environment, access: &Access) -> an
             tracing::warn!(%error, remedy, "Cannot claim the bootstrap record in ConfigMap {cluster}-regent");
         }
         attempts += 1;
-        sleep(AGAIN).await;
+        sleep(RETRY).await;
     }
 }
 
-/// A member keeps the record claimed: one that was deleted and made anew would let a pod with an empty volume found another cluster.
-pub(super) fn keep_claimed(environment: &Environment, access: &Arc<Access>) -> anyhow::Result<()> {
+/// Reclaims a deleted and recreated record, which would let a pod with an empty volume bootstrap a second cluster.
+pub(super) fn keep_claimed(environment: &Environment, access: &Arc<KubeClient>) -> anyhow::Result<()> {
     let directory = &environment.state_dir;
     if !is_member(directory)? || directory.join(NONCE_FILE).exists() {
         return Ok(());
@@ -75,22 +75,22 @@ pub(super) fn keep_claimed(environment: &Environment, access: &Arc<Access>) -> a
     let (namespace, cluster) = (environment.pod.namespace.clone(), environment.cluster.clone());
     tokio::spawn(async move {
         loop {
-            match claim(&access, (&namespace, &cluster), &nonce, &[], super::OTHER_TIME).await {
-                Ok(Founding::Taken) => return,
-                Ok(Founding::Ours) => {
+            match claim(&access, (&namespace, &cluster), &nonce, &[], super::API_TIMEOUT).await {
+                Ok(BootstrapClaim::Taken) => return,
+                Ok(BootstrapClaim::Ours) => {
                     tracing::warn!("Restored the missing bootstrap record in ConfigMap {cluster}-regent");
                     return;
                 }
                 Err(error) => tracing::debug!(%error, "Cannot read the bootstrap record"),
             }
-            sleep(AGAIN_LATER).await;
+            sleep(BACKGROUND_RETRY).await;
         }
     });
     Ok(())
 }
 
-/// The cluster is there: with an empty directory this member is never its founder again.
-pub fn forget(state_dir: &Path) -> anyhow::Result<()> {
+/// Call this once the cluster exists, so that this member never bootstraps it again.
+pub fn remove_nonce(state_dir: &Path) -> anyhow::Result<()> {
     let path = state_dir.join(NONCE_FILE);
     match fs::remove_file(&path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -100,13 +100,13 @@ pub fn forget(state_dir: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// A Raft directory with more in it than a newcomer's number: this member belongs to a cluster, whatever the record says.
+/// Whether the Raft directory holds more than a joining member's file. That overrides the bootstrap record.
 pub(super) fn is_member(state_dir: &Path) -> anyhow::Result<bool> {
-    let raft = state_dir.join(RAFT);
+    let raft = state_dir.join(RAFT_DIR);
     match fs::read_dir(&raft) {
-        Ok(mut entries) => Ok(entries.any(|entry| entry.is_ok_and(|entry| entry.file_name() != NEWCOMER_FILE))),
+        Ok(mut entries) => Ok(entries.any(|entry| entry.is_ok_and(|entry| entry.file_name() != JOIN_NONCE_FILE))),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
-        // An agent of another user took it, which comes after everything that founds.
+        // An agent with its own user has taken the directory over, which happens only after all bootstrap steps.
         Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => Ok(true),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", raft.display())),
     }
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nonce_survives_a_crash_before_the_founding() {
+    fn nonce_survives_a_crash_before_bootstrap() {
         let dir = tempfile::tempdir().unwrap();
         let first = nonce(dir.path()).unwrap();
         assert_eq!(nonce(dir.path()).unwrap(), first);
@@ -138,14 +138,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_directory_without_a_raft_log_may_found() {
+    fn only_a_directory_without_a_raft_log_may_bootstrap() {
         let dir = tempfile::tempdir().unwrap();
         assert!(!is_member(dir.path()).unwrap());
-        std::fs::create_dir(dir.path().join(RAFT)).unwrap();
+        std::fs::create_dir(dir.path().join(RAFT_DIR)).unwrap();
         assert!(!is_member(dir.path()).unwrap());
-        std::fs::write(dir.path().join(RAFT).join(NEWCOMER_FILE), "x").unwrap();
+        std::fs::write(dir.path().join(RAFT_DIR).join(JOIN_NONCE_FILE), "x").unwrap();
         assert!(!is_member(dir.path()).unwrap(), "it waited in vain, and the record was cleared");
-        std::fs::write(dir.path().join(RAFT).join("log"), "x").unwrap();
+        std::fs::write(dir.path().join(RAFT_DIR).join("log"), "x").unwrap();
         assert!(is_member(dir.path()).unwrap());
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use regent_kube::{Access, publish_database_ca};
+use regent_kube::{KubeClient, publish_database_ca};
 use tokio::time::sleep;
 
 use crate::state::database_ca;
@@ -13,11 +13,11 @@ const RETRY: Duration = Duration::from_secs(5);
 /// The ConfigMap may have been recreated.
 const REFRESH: Duration = Duration::from_secs(600);
 
-pub(super) async fn publish(directory: PathBuf, (namespace, cluster): (String, String), access: Arc<Access>) {
+pub(super) async fn publish(directory: PathBuf, (namespace, cluster): (String, String), access: Arc<KubeClient>) {
     loop {
         let mut pause = RETRY;
         if let Ok(Some(ca)) = database_ca::load(&directory).await {
-            match publish_database_ca(&access, (&namespace, &cluster), ca.certificate(), super::OTHER_TIME).await {
+            match publish_database_ca(&access, (&namespace, &cluster), ca.certificate(), super::API_TIMEOUT).await {
                 Ok(_) => pause = REFRESH,
                 Err(error) => tracing::debug!(%error, "The database CA is not published yet"),
             }

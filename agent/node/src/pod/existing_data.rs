@@ -3,48 +3,49 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
+pub use crate::compat::pod_existing_data::*;
 use regent_core::Reason;
 use regent_sys::fs;
 
-/// What lies at the top of the data directory of PostgreSQL, and of MySQL and MariaDB.
-const MARKS: [&str; 2] = ["PG_VERSION", "ibdata1"];
-/// Folders below the volume's own: `18/docker` is the deepest of the known images.
+/// Files that identify a data directory: of PostgreSQL, and of MySQL or MariaDB.
+const MARKERS: [&str; 2] = ["PG_VERSION", "ibdata1"];
+/// Search depth below the volume's root. The deepest path of a known image is `18/docker`.
 const DEPTH: u32 = 2;
 /// In the names of directories that an adoption has set aside.
 pub const ASIDE: &str = "before-regent";
-/// The supervisor makes it at its first start: whoever let it begin here was asked then.
-const OURS: &str = "regent";
+/// The supervisor creates it at its first start, so the check has passed before if it exists.
+const REGENT_DIR: &str = "regent";
 
-/// Fails if `volume` holds a database and Regent was never on it.
-pub fn refuse(volume: &Path) -> anyhow::Result<()> {
-    if volume.join(OURS).exists() {
+/// Fails if `volume` holds a database and Regent has never used the volume.
+pub fn check_absent(volume: &Path) -> anyhow::Result<()> {
+    if volume.join(REGENT_DIR).exists() {
         return Ok(());
     }
-    let Some(mark) = find(volume, DEPTH) else { return Ok(()) };
+    let Some(marker) = find(volume, DEPTH) else { return Ok(()) };
     anyhow::bail!(Reason::DataDirectoryNotEmpty.tag(format!(
         "this volume holds a database that Regent did not create ({}). To adopt it, set the annotation \
          regent.dev/existing-data: adopt on the pod template and delete this pod. To keep it as it is, remove the label \
          regent.dev/inject from the pod template and delete this pod: its server starts again. To start with an empty database \
          next to it, dump it, set the annotation regent.dev/existing-data: leave on the pod template and delete this pod",
-        mark.strip_prefix(volume).unwrap_or(&mark).display()
+        marker.strip_prefix(volume).unwrap_or(&marker).display()
     )))
 }
 
-/// The data directory on `volume` that Regent did not make.
-pub fn place(volume: &Path) -> Option<PathBuf> {
+/// The data directory on `volume` that Regent did not create.
+pub fn find_data_dir(volume: &Path) -> Option<PathBuf> {
     find(volume, DEPTH)?.parent().map(Path::to_owned)
 }
 
-/// The first mark. What cannot be read (`lost+found`) is no database of this user's.
-fn find(folder: &Path, depth: u32) -> Option<PathBuf> {
-    let mark = MARKS.iter().map(|mark| folder.join(mark)).find(|path| path.is_file());
-    if mark.is_some() || depth == 0 {
-        return mark;
+/// Finds the first marker. Unreadable directories, such as `lost+found`, cannot hold this user's database.
+fn find(dir: &Path, depth: u32) -> Option<PathBuf> {
+    let marker = MARKERS.iter().map(|marker| dir.join(marker)).find(|path| path.is_file());
+    if marker.is_some() || depth == 0 {
+        return marker;
     }
-    let is_ours = |name: &OsStr| name == OURS || name.to_string_lossy().contains(ASIDE);
+    let is_ours = |name: &OsStr| name == REGENT_DIR || name.to_string_lossy().contains(ASIDE);
     let is_other = |entry: &fs::DirEntry| entry.file_type().is_ok_and(|kind| kind.is_dir()) && !is_ours(&entry.file_name());
-    let mut folders = fs::read_dir(folder).ok()?.flatten().filter(is_other);
-    folders.find_map(|entry| find(&entry.path(), depth - 1))
+    let mut subdirs = fs::read_dir(dir).ok()?.flatten().filter(is_other);
+    subdirs.find_map(|entry| find(&entry.path(), depth - 1))
 }
 
 #[cfg(test)]
@@ -60,31 +61,31 @@ mod tests {
     }
 
     #[test]
-    fn a_database_of_the_users_is_found_where_the_images_keep_it_and_named_with_both_ways_on() {
+    fn existing_database_in_image_locations_is_reported_with_remedies() {
         for file in ["ibdata1", "data/ibdata1", "PG_VERSION", "pgdata/PG_VERSION", "18/docker/PG_VERSION"] {
-            let said = refuse(volume(file).path()).unwrap_err().to_string();
-            assert!(said.contains(&format!("({file})")), "{said}");
-            assert!(said.contains("regent.dev/inject") && said.contains("regent.dev/existing-data: leave"), "{said}");
+            let error = check_absent(volume(file).path()).unwrap_err().to_string();
+            assert!(error.contains(&format!("({file})")), "{error}");
+            assert!(error.contains("regent.dev/inject") && error.contains("regent.dev/existing-data: leave"), "{error}");
         }
     }
 
     #[test]
-    fn what_regent_has_made_is_no_database_to_adopt() {
+    fn regents_own_directories_are_not_adoptable() {
         for ours in ["before-regent/ibdata1", "pgdata.before-regent-2/PG_VERSION"] {
-            assert_eq!(place(volume(ours).path()), None, "{ours}");
+            assert_eq!(find_data_dir(volume(ours).path()), None, "{ours}");
         }
         let volume = volume("regent/data/ibdata1");
-        assert_eq!(place(volume.path()), None);
+        assert_eq!(find_data_dir(volume.path()), None);
         fs::create_dir(volume.path().join("data")).unwrap();
         fs::write(volume.path().join("data/ibdata1"), "").unwrap();
-        assert_eq!(place(volume.path()), Some(volume.path().join("data")));
+        assert_eq!(find_data_dir(volume.path()), Some(volume.path().join("data")));
     }
 
     #[test]
-    fn an_empty_volume_and_one_that_regent_was_on_are_good() {
-        refuse(volume("lost+found/x").path()).unwrap();
+    fn empty_or_previously_used_volume_is_accepted() {
+        check_absent(volume("lost+found/x").path()).unwrap();
         let used = volume("PG_VERSION");
-        fs::create_dir(used.path().join(OURS)).unwrap();
-        refuse(used.path()).unwrap();
+        fs::create_dir(used.path().join(REGENT_DIR)).unwrap();
+        check_absent(used.path()).unwrap();
     }
 }

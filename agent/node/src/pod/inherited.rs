@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use regent_core::EngineKind;
-use regent_engine::Holdings;
-use regent_kube::Access;
-use regent_kube::founding::{self, Legacy};
+use regent_engine::ServerPosition;
+use regent_kube::KubeClient;
+use regent_kube::bootstrap::{self, AdoptedConfig};
 use regent_sys::file::{write_private, write_shared};
 use regent_sys::fs;
 use tokio::time::sleep;
@@ -17,98 +17,104 @@ use super::environment::Environment;
 use crate::config::Config;
 
 /// In the agent's directory.
-const FILE: &str = "server-settings.yaml";
-/// Lines of `pg_hba.conf` and of `pg_ident.conf` there.
+const SETTINGS: &str = "server-settings.yaml";
+/// The `pg_hba.conf` and `pg_ident.conf` lines, in the same directory.
 const RULES: &str = "client-rules.conf";
 const MAPS: &str = "client-maps.conf";
-/// Between two questions that nobody answered.
-const AGAIN: Duration = Duration::from_secs(2);
+const RETRY: Duration = Duration::from_secs(2);
 
-/// Brings it to a newcomer. One without the settings might not even start on a copy of the data.
-pub(super) async fn fetch(environment: &Environment, access: &Access) -> anyhow::Result<()> {
+/// Downloads them for a joining member, whose server might not start on cloned data without the parameters.
+pub(super) async fn fetch(environment: &Environment, access: &KubeClient) -> anyhow::Result<()> {
     let directory = &environment.state_dir;
-    if directory.join(FILE).exists() {
+    if directory.join(SETTINGS).exists() {
         return Ok(());
     }
     loop {
-        match founding::legacy(access, &environment.pod.namespace, &environment.cluster).await {
-            Ok(Some(legacy)) => return write(directory, &legacy),
+        match bootstrap::read_adopted(access, &environment.pod.namespace, &environment.cluster).await {
+            Ok(Some(inherited)) => return write(directory, &inherited),
             Ok(None) => return Ok(()),
-            Err(error) if error.lasts() => {
+            Err(error) if error.is_permanent() => {
                 tracing::warn!(%error, "Cannot check for database parameters inherited from an adopted server");
                 return Ok(());
             }
             Err(error) => tracing::warn!(%error, "Cannot read the inherited database parameters from the API server; retrying"),
         }
-        sleep(AGAIN).await;
+        sleep(RETRY).await;
     }
 }
 
-/// The settings last: by them it is known that all is there.
-fn write(directory: &Path, legacy: &Legacy) -> anyhow::Result<()> {
-    let rules = [(RULES, &legacy.rules), (MAPS, &legacy.maps)].into_iter().filter(|(_, text)| !text.is_empty());
-    for (name, text) in rules.chain([(FILE, &legacy.settings)]) {
+/// Writes the parameters last, because that file marks the set as complete.
+fn write(directory: &Path, inherited: &AdoptedConfig) -> anyhow::Result<()> {
+    let rules = [(RULES, &inherited.rules), (MAPS, &inherited.maps)].into_iter().filter(|(_, text)| !text.is_empty());
+    for (name, text) in rules.chain([(SETTINGS, &inherited.settings)]) {
         let path = directory.join(name);
         write_private(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(())
 }
 
-/// Puts it into the founding record, with how much the adopted server held.
-pub(super) async fn share(environment: &Environment, access: &Access, held: &Holdings, time: Duration) -> anyhow::Result<()> {
+/// Stores them in the bootstrap record, with the adopted server's position.
+pub(super) async fn publish(
+    environment: &Environment,
+    access: &KubeClient,
+    contents: &ServerPosition,
+    timeout: Duration,
+) -> anyhow::Result<()> {
     let read = |name: &str| fs::read_to_string(environment.state_dir.join(name));
-    let legacy = Legacy {
-        settings: read(FILE).context("cannot read the adopted server's settings")?,
-        held: serde_json::to_string(held)?,
+    let inherited = AdoptedConfig {
+        settings: read(SETTINGS).context("cannot read the adopted server's settings")?,
+        held: serde_json::to_string(contents)?,
         rules: read(RULES).unwrap_or_default(),
         maps: read(MAPS).unwrap_or_default(),
     };
-    while let Err(error) = founding::leave(access, (&environment.pod.namespace, &environment.cluster), &legacy, time).await {
+    while let Err(error) =
+        bootstrap::store_adopted(access, (&environment.pod.namespace, &environment.cluster), &inherited, timeout).await
+    {
         tracing::warn!(%error, "Cannot publish the adopted server's parameters in ConfigMap {}-regent yet", environment.cluster);
-        sleep(AGAIN).await;
+        sleep(RETRY).await;
     }
     Ok(())
 }
 
-/// Lets the archive's container have them: it starts servers on copies. Rules for clients are nothing to these.
-pub(super) fn show(config: &Config) {
-    let shown = config.exchange().join(FILE);
-    let done = match fs::read(config.directory.join(FILE)) {
-        Ok(text) => write_shared(&shown, &text),
-        Err(_) if shown.exists() => fs::remove_file(&shown),
+/// Copies the parameters for the archiver's container. Its temporary servers need no client authentication rules.
+pub(super) fn share_with_archiver(config: &Config) {
+    let shared = config.exchange().join(SETTINGS);
+    let result = match fs::read(config.directory.join(SETTINGS)) {
+        Ok(text) => write_shared(&shared, &text),
+        Err(_) if shared.exists() => fs::remove_file(&shared),
         Err(_) => Ok(()),
     };
-    if let Err(error) = done {
-        tracing::warn!(%error, path = %shown.display(), "Backups will be verified without the adopted server's parameters");
+    if let Err(error) = result {
+        tracing::warn!(%error, path = %shared.display(), "Backups will be verified without the adopted server's parameters");
     }
 }
 
-/// Has `config` know where an adoption writes it, or has written it.
-pub(super) fn name(config: &mut Config) {
+/// Points `config` at the files that an adoption writes.
+pub(super) fn set_paths(config: &mut Config) {
     let (directory, engine) = (config.directory.clone(), config.engine);
     let Some(database) = &mut config.database else { return };
-    database.server_settings_file = Some(directory.join(FILE));
-    // A Secret of people's wins.
+    database.server_settings_file = Some(directory.join(SETTINGS));
+    // The user's Secret takes precedence.
     if engine == EngineKind::Postgres && database.client_rules_file.is_none() {
         database.client_rules_file = Some(directory.join(RULES));
         database.client_maps_file = Some(directory.join(MAPS));
     }
 }
 
-/// Has `config` take it, if there is any.
-pub(super) fn take(config: &mut Config) -> anyhow::Result<()> {
+/// Merges the inherited files into `config`, if they exist.
+pub(super) fn apply(config: &mut Config) -> anyhow::Result<()> {
     let directory = config.directory.clone();
-    if !directory.join(FILE).exists() {
+    if !directory.join(SETTINGS).exists() {
         return Ok(());
     }
-    name(config);
+    set_paths(config);
     if let Some(database) = &mut config.database {
-        // Without rules whoever has a password gets in; with a file that is missing, nobody.
+        // Without rules, any client with a password may connect. A missing rules file would lock out all clients.
         for (file, own) in [(&mut database.client_rules_file, RULES), (&mut database.client_maps_file, MAPS)] {
             file.take_if(|path| *path == directory.join(own) && !path.exists());
         }
     }
-    config.take_server_settings().map_err(|message| anyhow!(message))
+    config.merge_settings_file().map_err(|message| anyhow!(message))
 }
 
 #[cfg(test)]
@@ -116,11 +122,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_newcomer_has_all_that_the_adopted_server_left() {
+    fn joining_member_writes_all_inherited_files() {
         let dir = tempfile::tempdir().unwrap();
-        let legacy = Legacy { settings: "{}\n".to_owned(), rules: "host all all all md5\n".to_owned(), ..Legacy::default() };
-        write(dir.path(), &legacy).unwrap();
-        let there = [FILE, RULES, MAPS].map(|name| dir.path().join(name).exists());
-        assert_eq!(there, [true, true, false], "no maps are no file");
+        let inherited =
+            AdoptedConfig { settings: "{}\n".to_owned(), rules: "host all all all md5\n".to_owned(), ..AdoptedConfig::default() };
+        write(dir.path(), &inherited).unwrap();
+        let exists = [SETTINGS, RULES, MAPS].map(|name| dir.path().join(name).exists());
+        assert_eq!(exists, [true, true, false], "no maps are no file");
     }
 }

@@ -8,11 +8,12 @@ use anyhow::Context;
 use regent_sys::fs::{self, Permissions};
 
 use super::ownership;
+pub use crate::compat::pod_install::*;
 use crate::state::exchange;
 
-// Whose the agent's folder becomes.
+// Which user gets the agent's directory.
 #[derive(Clone, Copy, clap::Args)]
-pub struct Handover {
+pub struct OwnershipArgs {
     /// Make the directory accessible to an agent that runs as a separate user.
     #[arg(long, hide = true, requires = "make")]
     share: bool,
@@ -24,7 +25,7 @@ pub struct Handover {
 /// The binary's name in a directory.
 const NAME: &str = "regent";
 
-/// Copies this binary to `target`, or into it if it is a directory; there is never half a binary at the place.
+/// Atomically copies this binary to `target`, or into it if it is a directory.
 pub fn install(target: &Path) -> anyhow::Result<PathBuf> {
     let source = std::env::current_exe().context("cannot find this binary")?;
     let target = if target.is_dir() { target.join(NAME) } else { target.to_owned() };
@@ -32,37 +33,37 @@ pub fn install(target: &Path) -> anyhow::Result<PathBuf> {
     Ok(target)
 }
 
-/// Makes the agent's folder on a volume, and sees to it that the agent can use it. Where this user may make none, the kubelet does.
+/// Creates the agent's directory on a volume, accessible to the agent. If this user cannot create it, the kubelet does.
 ///
 /// # Errors
-/// It belongs to another user's agent, or does not become this one's.
-pub fn make_folder(path: &Path, handover: Handover) -> anyhow::Result<()> {
-    let cannot = |error: io::Error| eprintln!("regent: cannot create {}: {error}; it is left to the kubelet", path.display());
+/// The directory belongs to an agent with another user, or its ownership cannot be changed.
+pub fn create_agent_dir(path: &Path, args: OwnershipArgs) -> anyhow::Result<()> {
+    let warn = |error: io::Error| eprintln!("regent: cannot create {}: {error}; it is left to the kubelet", path.display());
     match fs::create_dir(path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-            cannot(error);
+            warn(error);
             return Ok(());
         }
         _ => {}
     }
-    if handover.take {
+    if args.take {
         ownership::take(path, "own", false)?;
     }
-    let is_closed = fs::read_dir(path).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
-    // Where Kubernetes opens all that is on a volume, one that was interrupted on its way to the agent's user may be looked into.
-    if is_closed || ownership::is_in_part(path) {
+    let is_denied = fs::read_dir(path).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
+    // If Kubernetes opens up a volume's permissions, a directory whose transfer was interrupted is readable too.
+    if is_denied || ownership::is_incomplete(path) {
         anyhow::ensure!(
-            handover.share,
+            args.share,
             "the agent ran as its own user, so this user cannot access its directory {}: set the annotation \
              regent.dev/agent-user on the pod template to own, as before, or to database, which transfers the directory back",
             path.display()
         );
         return Ok(());
     }
-    if let Err(error) = exchange::make(path) {
-        cannot(error);
+    if let Err(error) = exchange::create(path) {
+        warn(error);
     }
-    if handover.share {
+    if args.share {
         ownership::share(path).with_context(|| format!("cannot give the agent access to {}", path.display()))?;
     }
     Ok(())
@@ -81,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_copy_runs_for_everybody_and_replaces_an_older_one() {
+    fn copy_is_world_executable_and_replaces_an_older_one() {
         let dir = tempfile::tempdir().unwrap();
         let (source, target) = (dir.path().join("source"), dir.path().join("target"));
         fs::write(&source, "new").unwrap();
@@ -95,14 +96,14 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_gets_the_binary_by_its_name() {
+    fn directory_target_gets_the_default_file_name() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(install(dir.path()).unwrap(), dir.path().join("regent"));
         assert!(dir.path().join("regent").is_file());
     }
 
     #[test]
-    fn a_place_that_cannot_be_written_is_named() {
+    fn unwritable_target_is_named_in_the_error() {
         let error = format!("{:#}", install(Path::new("/proc/regent-bin/regent")).unwrap_err());
         assert!(error.contains("cannot install /proc/regent-bin/regent"), "{error}");
     }

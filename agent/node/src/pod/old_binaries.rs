@@ -15,11 +15,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+pub use crate::compat::pod_old_binaries::*;
 use anyhow::{Context as _, bail, ensure};
 use regent_core::versions::Version;
 use regent_sys::fs::{self, Permissions};
 
-/// How the names of the C library's parts begin: they fit one another alone.
+/// Name prefixes of the C library's parts, which work only with parts of the same build.
 const C_LIBRARY: [&str; 12] = [
     "ld-",
     "libanl.",
@@ -34,88 +35,85 @@ const C_LIBRARY: [&str; 12] = [
     "librt.",
     "libutil.",
 ];
-/// In a folder that was filled here: nobody else's goes.
-const OURS: &str = ".regent-carried";
-/// What compiles queries: larger than all the rest, and the server does without.
-const LEFT_OUT: [&str; 2] = ["bitcode", "llvmjit"];
+/// Marks a directory that this command filled. No other directory is cleared.
+const OWNER_MARKER: &str = ".regent-carried";
+/// The JIT compiler, which is optional and larger than everything else.
+const EXCLUDED: [&str; 2] = ["bitcode", "llvmjit"];
 
-/// Copies them to `target`, whose path must be the same where they are to run, and returns their major version. What an earlier run has
-/// brought there goes.
+/// Copies the binaries to `target`, replacing an earlier copy, and returns their major version. They must later run under the
+/// same path.
 ///
 /// # Errors
-/// This image has no whole PostgreSQL, the volume no room, or `target` holds something else.
-pub fn carry(program: &Path, target: &Path) -> anyhow::Result<u32> {
-    let config = folder_of(program)?.join("pg_config");
+/// The image's PostgreSQL is incomplete, the volume is full, or `target` holds other files.
+pub fn export(binary: &Path, target: &Path) -> anyhow::Result<u32> {
+    let config = binary_dir(binary)?.join("pg_config");
     let output = Command::new(&config).args(["--version", "--bindir", "--pkglibdir", "--sharedir"]).output();
     let output = output.with_context(|| format!("cannot run {} to locate the server's files", config.display()))?;
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    let [version, bin, lib, share] = said.lines().collect::<Vec<_>>()[..] else {
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let [version, bin, lib, share] = stdout.lines().collect::<Vec<_>>()[..] else {
         bail!("{} reports no directories: {}", config.display(), String::from_utf8_lossy(&output.stderr).trim());
     };
     let version = Version::of(version).with_context(|| format!("{} reports no version: {version}", config.display()))?.0;
     clear(target)?;
-    for folder in [bin, lib, share].map(Path::new) {
-        copy(folder, &below(target, folder)).with_context(|| format!("cannot copy {}", folder.display()))?;
+    for dir in [bin, lib, share].map(Path::new) {
+        copy(dir, &rebase(target, dir)).with_context(|| format!("cannot copy {}", dir.display()))?;
     }
-    libraries(&[bin, lib].map(Path::new), &target.join("lib"))?;
-    let starters = target.join("bin");
-    fs::create_dir_all(&starters)?;
-    for entry in fs::read_dir(below(target, Path::new(bin)))? {
-        let program = entry?.path();
-        let starter = starters.join(program.file_name().unwrap_or_default());
-        fs::write(&starter, starter_of(target, &program)).with_context(|| format!("cannot write {}", starter.display()))?;
-        fs::set_permissions(&starter, Permissions::from_mode(0o755))?;
+    copy_libraries(&[bin, lib].map(Path::new), &target.join("lib"))?;
+    let wrappers = target.join("bin");
+    fs::create_dir_all(&wrappers)?;
+    for entry in fs::read_dir(rebase(target, Path::new(bin)))? {
+        let binary = entry?.path();
+        let wrapper = wrappers.join(binary.file_name().unwrap_or_default());
+        fs::write(&wrapper, wrapper_script(target, &binary)).with_context(|| format!("cannot write {}", wrapper.display()))?;
+        fs::set_permissions(&wrapper, Permissions::from_mode(0o755))?;
     }
     fs::write(target.join("version"), format!("{version}\n")).context("cannot write the version")?;
     Ok(version)
 }
 
-/// Where a program lies: at its own path, which another version may have elsewhere, or on PATH.
-///
-/// # Errors
-/// It is not there.
-pub fn folder_of(program: &Path) -> anyhow::Result<PathBuf> {
-    if let Some(folder) = program.parent().filter(|_| program.is_absolute() && program.is_file()) {
-        return Ok(folder.to_owned());
+/// The directory of a binary. Falls back to PATH, because another version may be installed under another path.
+pub fn binary_dir(binary: &Path) -> anyhow::Result<PathBuf> {
+    if let Some(dir) = binary.parent().filter(|_| binary.is_absolute() && binary.is_file()) {
+        return Ok(dir.to_owned());
     }
-    let name = program.file_name().unwrap_or_default();
+    let name = binary.file_name().unwrap_or_default();
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let folder = std::env::split_paths(&path).find(|folder| folder.join(name).is_file());
-    folder.with_context(|| format!("there is no {} on PATH", name.display()))
+    let dir = std::env::split_paths(&path).find(|dir| dir.join(name).is_file());
+    dir.with_context(|| format!("there is no {} on PATH", name.display()))
 }
 
 fn clear(target: &Path) -> anyhow::Result<()> {
-    let (mark, mut others) = (target.join(OURS), Vec::new());
+    let (mark, mut others) = (target.join(OWNER_MARKER), Vec::new());
     for entry in fs::read_dir(target).with_context(|| format!("cannot read {}", target.display()))? {
         others.push(entry?.path());
     }
     ensure!(others.is_empty() || mark.exists(), "{} holds other files: specify an empty directory", target.display());
     fs::write(&mark, "").with_context(|| format!("cannot write {}", mark.display()))?;
     for path in others.iter().filter(|path| **path != mark) {
-        let gone = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
-        gone.with_context(|| format!("cannot remove {}", path.display()))?;
+        let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+        removed.with_context(|| format!("cannot remove {}", path.display()))?;
     }
     Ok(())
 }
 
-fn below(target: &Path, path: &Path) -> PathBuf {
+fn rebase(target: &Path, path: &Path) -> PathBuf {
     target.join(path.strip_prefix("/").unwrap_or(path))
 }
 
-fn begins(name: &OsStr, with: &[&str]) -> bool {
-    with.iter().any(|start| name.as_encoded_bytes().starts_with(start.as_bytes()))
+fn has_prefix(name: &OsStr, prefixes: &[&str]) -> bool {
+    prefixes.iter().any(|start| name.as_encoded_bytes().starts_with(start.as_bytes()))
 }
 
-/// With what links lead to. Those that lead nowhere are of manuals, which images leave out.
+/// Follows symlinks. Dangling ones point to manuals that images omit, and are skipped.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
         let (path, name) = entry.map(|entry| (entry.path(), entry.file_name()))?;
-        let Ok(found) = fs::metadata(&path) else { continue };
-        if begins(&name, &LEFT_OUT) {
+        let Ok(meta) = fs::metadata(&path) else { continue };
+        if has_prefix(&name, &EXCLUDED) {
             continue;
         }
-        if found.is_dir() {
+        if meta.is_dir() {
             copy(&path, &to.join(name))?;
         } else {
             fs::copy(&path, to.join(name))?;
@@ -124,18 +122,18 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Copies what the programs and modules in `folders` are linked with.
-fn libraries(folders: &[&Path], to: &Path) -> anyhow::Result<()> {
+/// Copies the shared libraries that the binaries and modules in `dirs` link to.
+fn copy_libraries(dirs: &[&Path], to: &Path) -> anyhow::Result<()> {
     let mut all = BTreeSet::new();
-    for folder in folders {
-        for entry in fs::read_dir(folder)?.flatten() {
+    for dir in dirs {
+        for entry in fs::read_dir(dir)?.flatten() {
             let (path, name) = (entry.path(), entry.file_name());
             let is_module = path.extension().is_none_or(|end| end == "so");
-            if !path.is_file() || !is_module || begins(&name, &LEFT_OUT) {
+            if !path.is_file() || !is_module || has_prefix(&name, &EXCLUDED) {
                 continue;
             }
-            let said = Command::new("ldd").arg(&path).output().context("cannot run ldd to list the shared libraries")?;
-            all.extend(needed(&String::from_utf8_lossy(&said.stdout)));
+            let output = Command::new("ldd").arg(&path).output().context("cannot run ldd to list the shared libraries")?;
+            all.extend(parse_ldd(&String::from_utf8_lossy(&output.stdout)));
         }
     }
     ensure!(!all.is_empty(), "ldd lists no library for the server");
@@ -148,15 +146,15 @@ fn libraries(folders: &[&Path], to: &Path) -> anyhow::Result<()> {
 }
 
 /// `libxml2.so.2 => /lib/x86_64-linux-gnu/libxml2.so.2 (0x00007f…)`
-fn needed(said: &str) -> impl Iterator<Item = PathBuf> {
-    let paths = said.lines().filter_map(|line| line.split_once(" => ")?.1.split_whitespace().next());
-    paths.map(PathBuf::from).filter(|path| path.is_absolute() && !begins(path.file_name().unwrap_or_default(), &C_LIBRARY))
+fn parse_ldd(output: &str) -> impl Iterator<Item = PathBuf> {
+    let paths = output.lines().filter_map(|line| line.split_once(" => ")?.1.split_whitespace().next());
+    paths.map(PathBuf::from).filter(|path| path.is_absolute() && !has_prefix(path.file_name().unwrap_or_default(), &C_LIBRARY))
 }
 
-/// The libraries are for this program alone: the newer version has others of the same names.
-fn starter_of(target: &Path, program: &Path) -> String {
+/// Sets the library path for this binary only, because the newer version has libraries with the same names.
+fn wrapper_script(target: &Path, binary: &Path) -> String {
     let quoted = |path: &Path| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
-    format!("#!/bin/sh\nLD_LIBRARY_PATH={} exec {} \"$@\"\n", quoted(&target.join("lib")), quoted(program))
+    format!("#!/bin/sh\nLD_LIBRARY_PATH={} exec {} \"$@\"\n", quoted(&target.join("lib")), quoted(binary))
 }
 
 #[cfg(test)]
@@ -166,36 +164,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn libraries_come_along_but_for_the_c_library() {
-        let said = "\tlinux-vdso.so.1 (0x00007ffd)\n\tlibicuuc.so.76 => /lib/x86_64-linux-gnu/libicuuc.so.76 (0x00007f1c)\n\
+    fn libraries_are_listed_except_the_c_library() {
+        let output = "\tlinux-vdso.so.1 (0x00007ffd)\n\tlibicuuc.so.76 => /lib/x86_64-linux-gnu/libicuuc.so.76 (0x00007f1c)\n\
                     \tlibc.so.6 => /lib/x86_64-linux-gnu/libc.so.6 (0x00007f1b)\n\tlibgone.so.1 => not found\n\
                     \t/lib64/ld-linux-x86-64.so.2 (0x00007f1d)\n";
-        assert_eq!(needed(said).collect::<Vec<_>>(), [PathBuf::from("/lib/x86_64-linux-gnu/libicuuc.so.76")]);
-        assert_eq!(needed("\tstatically linked\n").count(), 0);
+        assert_eq!(parse_ldd(output).collect::<Vec<_>>(), [PathBuf::from("/lib/x86_64-linux-gnu/libicuuc.so.76")]);
+        assert_eq!(parse_ldd("\tstatically linked\n").count(), 0);
     }
 
     #[test]
-    fn a_program_finds_its_own_libraries_and_gets_its_arguments_as_they_are() {
-        let text = starter_of(Path::new("/regent-older"), Path::new("/regent-older/it's/postgres"));
+    fn wrapper_sets_the_library_path_and_passes_arguments_unchanged() {
+        let text = wrapper_script(Path::new("/regent-older"), Path::new("/regent-older/it's/postgres"));
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines, ["#!/bin/sh", r#"LD_LIBRARY_PATH='/regent-older/lib' exec '/regent-older/it'\''s/postgres' "$@""#]);
     }
 
     #[test]
-    fn only_what_was_brought_before_goes() {
+    fn only_an_earlier_export_is_cleared() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         clear(dir.path()).unwrap();
         fs::write(&file, "").unwrap();
         clear(dir.path()).unwrap();
         assert!(!file.exists());
-        fs::remove_file(dir.path().join(OURS)).unwrap();
+        fs::remove_file(dir.path().join(OWNER_MARKER)).unwrap();
         fs::write(&file, "precious").unwrap();
         assert!(clear(dir.path()).is_err() && file.exists());
     }
 
     #[test]
-    fn links_become_what_they_lead_to_and_what_is_large_and_not_needed_stays() {
+    fn copy_follows_symlinks_and_skips_the_jit() {
         let dir = tempfile::tempdir().unwrap();
         let (from, to) = (dir.path().join("from"), dir.path().join("to/deep"));
         fs::create_dir_all(from.join("bitcode")).unwrap();

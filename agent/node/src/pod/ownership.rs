@@ -26,49 +26,45 @@ use regent_sys::fs::{self, OpenOptions, Permissions};
 use rustix::fs::{Access, RenameFlags, access};
 use rustix::io::Errno;
 
+pub use crate::compat::pod_ownership::*;
 use crate::state::exchange;
 
-/// The user of the supervisor beside this agent, where it is another one's; the injection webhook says it.
-pub(crate) const SUPERVISOR: &str = pod_env::SUPERVISOR_USER;
+/// Environment variable with the supervisor's UID. The injection webhook sets it if the agent runs as another user.
+pub(crate) const SUPERVISOR_USER: &str = pod_env::SUPERVISOR_USER;
 
-/// In a folder that is not whole yet: the name of the one beside it that has the rest.
-const REST: &str = ".rest";
+/// Marks an incomplete transfer. It names the sibling directory that holds the remaining entries.
+const PENDING_FILE: &str = ".rest";
 
-/// In a folder that was made anew on a copy of a volume: the snapshot that gave it. The folder of the other cluster's agent lies beside it, by
-/// that name.
-pub const COPIED: &str = "copied";
+/// On a volume restored from a snapshot, this file holds the snapshot ID. The source cluster's agent directory is a sibling with
+/// that ID as its suffix.
+pub const SNAPSHOT_ID_FILE: &str = "copied";
 
-/// Said of a change of owner that has surely not been made. NFS, CephFS, CIFS and ZFS before 2.2 never exchange two folders; others do not for
-/// this user, or while they are full.
-const REFUSALS: [Errno; 7] =
+/// Errors which prove that the swap did not happen. NFS, CephFS, CIFS and ZFS before 2.2 cannot swap directories. Other file
+/// systems may refuse this user, or be full.
+const SWAP_REFUSALS: [Errno; 7] =
     [Errno::INVAL, Errno::NOSYS, Errno::OPNOTSUPP, Errno::PERM, Errno::ACCESS, Errno::NOSPC, Errno::DQUOT];
 
-/// For people.
-const OPEN: &str = "on this volume the database's user keeps access to the agent's directory";
+const SHARED_WARNING: &str = "on this volume the database's user keeps access to the agent's directory";
 
-/// Whether the agent of this pod has a user of its own.
-pub(crate) fn is_of_its_own() -> bool {
-    std::env::var_os(SUPERVISOR).is_some()
+pub(crate) fn has_dedicated_user() -> bool {
+    std::env::var_os(SUPERVISOR_USER).is_some()
 }
 
-/// Lets the group change whatever below `path` is this user's. What another user has closed is left alone.
-///
-/// # Errors
-/// Something changes meanwhile.
+/// Gives the group write access to this user's files below `path`. Skips what this user cannot access.
 pub fn share(path: &Path) -> io::Result<()> {
-    let about = match fs::symlink_metadata(path) {
+    let metadata = match fs::symlink_metadata(path) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => return Ok(()),
-        about => about?,
+        metadata => metadata?,
     };
-    let opened = match about.is_dir() {
+    let group_bits = match metadata.is_dir() {
         true => 0o2070,
-        false if about.is_file() => 0o060,
+        false if metadata.is_file() => 0o060,
         false => return Ok(()),
     };
-    if about.uid() == user() && about.mode() & opened != opened {
-        fs::set_permissions(path, Permissions::from_mode((about.mode() | opened) & 0o7777))?;
+    if metadata.uid() == own_uid() && metadata.mode() & group_bits != group_bits {
+        fs::set_permissions(path, Permissions::from_mode((metadata.mode() | group_bits) & 0o7777))?;
     }
-    if !about.is_dir() {
+    if !metadata.is_dir() {
         return Ok(());
     }
     match fs::read_dir(path) {
@@ -77,102 +73,104 @@ pub fn share(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes `folder`, which its owner has shared, this user's own; [`close`] keeps the others out. `before`: with which value of the annotation it
-/// stays as it is. `or_group`: nobody has asked for the change, so where the volume refuses it the agent shares the folder with its owner.
+/// Takes ownership of `dir`, which its owner has shared. Call [`make_private`] to lock out other users. `opt_out` is the
+/// annotation value that keeps the current owner. With `or_share` the change is optional, and the directory stays shared if the
+/// volume refuses it.
 ///
 /// # Errors
-/// Its owner has not opened all of it, or the volume cannot do that; nothing is changed then. Or a step was interrupted: repeat it.
-pub fn take(folder: &Path, before: &str, or_group: bool) -> anyhow::Result<()> {
-    let cannot = || {
+/// Nothing changes if `dir` is not fully shared or the volume cannot swap it. After an interruption, call this again.
+pub fn take(dir: &Path, opt_out: &str, or_share: bool) -> anyhow::Result<()> {
+    let context = || {
         format!(
-            "cannot take ownership of {} for the agent (to leave it unchanged, set regent.dev/agent-user: {before})",
-            folder.display()
+            "cannot take ownership of {} for the agent (to leave it unchanged, set regent.dev/agent-user: {opt_out})",
+            dir.display()
         )
     };
-    complete(folder).with_context(cannot)?;
-    if fs::metadata(folder).with_context(cannot)?.uid() == user() {
+    complete(dir).with_context(context)?;
+    if fs::metadata(dir).with_context(context)?.uid() == own_uid() {
         return Ok(());
     }
-    see_open(folder).with_context(cannot)?;
-    if let Err(error) = replace(folder) {
-        if or_group && Errno::from_io_error(&error).is_some_and(|error| REFUSALS.contains(&error)) {
-            eprintln!("regent: {OPEN}, and the agent shares {} with it ({error})", folder.display());
+    check_access(dir).with_context(context)?;
+    if let Err(error) = replace(dir) {
+        if or_share && Errno::from_io_error(&error).is_some_and(|error| SWAP_REFUSALS.contains(&error)) {
+            eprintln!("regent: {SHARED_WARNING}, and the agent shares {} with it ({error})", dir.display());
             return Ok(());
         }
-        return Err(error).context("this volume cannot swap it for a new directory").with_context(cannot);
+        return Err(error).context("this volume cannot swap it for a new directory").with_context(context);
     }
-    complete(folder).with_context(cannot)
+    complete(dir).with_context(context)
 }
 
-/// What people should know where [`take`] has left the folder to the database's user. The volume is asked once.
+/// The warning to show if [`take`] left the directory owned by the database user. The check runs only once.
 pub fn warning(home: &Path) -> Option<String> {
-    static IS_OPEN: OnceLock<bool> = OnceLock::new();
-    let is_open = IS_OPEN.get_or_init(|| {
-        let database = std::env::var(SUPERVISOR).ok().and_then(|user| user.parse::<u32>().ok());
-        database.is_some() && fs::metadata(home).ok().map(|about| about.uid()) == database
+    static IS_SHARED: OnceLock<bool> = OnceLock::new();
+    let is_shared = IS_SHARED.get_or_init(|| {
+        let database_uid = std::env::var(SUPERVISOR_USER).ok().and_then(|user| user.parse::<u32>().ok());
+        database_uid.is_some() && fs::metadata(home).ok().map(|metadata| metadata.uid()) == database_uid
     });
-    is_open.then(|| format!("{OPEN}; regent.dev/agent-user: database silences this warning"))
+    is_shared.then(|| format!("{SHARED_WARNING}; regent.dev/agent-user: database silences this warning"))
 }
 
-/// Has a new folder of this user's, which names the old one, stand in the place of `folder`.
-fn replace(folder: &Path) -> io::Result<()> {
+/// Swaps `dir` for a new directory that this user owns, and that names the old one.
+fn replace(dir: &Path) -> io::Result<()> {
     let name = format!("regent-agent.{:016x}", crate::random::number());
-    let new = folder.with_file_name(&name);
-    let swap = || fs::rename_with(&new, folder, RenameFlags::EXCHANGE);
-    let replaced = make(&new, &name).and_then(|()| swap());
+    let new = dir.with_file_name(&name);
+    let swap = || fs::rename_with(&new, dir, RenameFlags::EXCHANGE);
+    let replaced = create_target(&new, &name).and_then(|()| swap());
     if replaced.is_err() {
-        // Nothing but what was made here: a server far away may have exchanged them all the same.
-        let _mark = fs::remove_file(new.join(REST));
-        let _folder = fs::remove_dir(&new);
+        // Not recursive, because a network file system may have swapped the directories despite the error.
+        let _marker = fs::remove_file(new.join(PENDING_FILE));
+        let _dir = fs::remove_dir(&new);
     }
     replaced
 }
 
-/// A folder that names, as durably as the volume can, where all that is to be in it will lie.
-fn make(new: &Path, name: &str) -> io::Result<()> {
+/// Creates the new directory, with a synced marker that names where the old contents will be.
+fn create_target(new: &Path, name: &str) -> io::Result<()> {
     fs::create_dir_with_mode(new, 0o700)?;
     fs::set_permissions(new, Permissions::from_mode(0o2770))?;
-    let mut rest = OpenOptions::new().write(true).create_new(true).open(new.join(REST))?;
-    rest.write_all(name.as_bytes())?;
-    rest.sync_all()?;
+    let mut marker = OpenOptions::new().write(true).create_new(true).open(new.join(PENDING_FILE))?;
+    marker.write_all(name.as_bytes())?;
+    marker.sync_all()?;
     fs::open(new)?.sync_all()
 }
 
-/// Whether the change of owner was interrupted: whatever is made in it now would be in the way of the rest.
-pub(crate) fn is_in_part(folder: &Path) -> bool {
-    folder.join(REST).exists()
+/// Whether a transfer was interrupted. New files in `dir` would then conflict with the remaining entries.
+pub(crate) fn is_incomplete(dir: &Path) -> bool {
+    dir.join(PENDING_FILE).exists()
 }
 
-/// Brings what is still to come into `folder`, if anything is.
-fn complete(folder: &Path) -> io::Result<()> {
-    let mark = folder.join(REST);
-    let name = match exchange::read(&mark) {
+/// Moves any remaining entries into `dir`.
+fn complete(dir: &Path) -> io::Result<()> {
+    let marker = dir.join(PENDING_FILE);
+    let name = match exchange::read(&marker) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         name => String::from_utf8_lossy(&name?).into_owned(),
     };
-    let rest = folder.with_file_name(name);
-    match fs::read_dir(&rest) {
+    let old_dir = dir.with_file_name(name);
+    match fs::read_dir(&old_dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         entries => {
             for entry in entries?.collect::<io::Result<Vec<_>>>()? {
-                fs::rename(entry.path(), folder.join(entry.file_name()))?;
+                fs::rename(entry.path(), dir.join(entry.file_name()))?;
             }
-            fs::remove_dir(&rest)?;
+            fs::remove_dir(&old_dir)?;
         }
     }
-    fs::open(folder)?.sync_all()?;
-    fs::remove_file(mark)
+    fs::open(dir)?.sync_all()?;
+    fs::remove_file(marker)
 }
 
-/// Removes what a copy of a volume has brought of another cluster's agent, which had this user and had closed it to whoever made `folder` anew.
-pub fn clear(folder: &Path) {
-    let Ok(id) = exchange::read(&folder.join(COPIED)) else { return };
+/// Removes the source cluster's agent directory from a copied volume. This user owns it, so the process that recreated `dir`
+/// could not.
+pub fn remove_foreign(dir: &Path) {
+    let Ok(id) = exchange::read(&dir.join(SNAPSHOT_ID_FILE)) else { return };
     let id = String::from_utf8_lossy(&id).into_owned();
-    // Another user has written it.
+    // The ID is untrusted, because another user wrote it.
     if id.is_empty() || !id.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '-') {
         return;
     }
-    let old = with_suffix(folder, &format!(".{id}"));
+    let old = with_suffix(dir, &format!(".{id}"));
     if let Err(error) = fs::remove_dir_all(&old)
         && error.kind() != ErrorKind::NotFound
     {
@@ -180,37 +178,34 @@ pub fn clear(folder: &Path) {
     }
 }
 
-/// Keeps everybody else out of a folder of this user's: where Kubernetes gives a volume to the pod's group it opens all that is there.
-///
-/// # Errors
-/// It is not there.
-pub fn close(folder: &Path) -> io::Result<()> {
-    let about = fs::metadata(folder)?;
-    if about.uid() == user() && about.mode() & 0o077 != 0 {
-        fs::set_permissions(folder, Permissions::from_mode(about.mode() & 0o7700))?;
+/// Makes `dir` private if this user owns it. Kubernetes opens all files when it assigns a volume to the pod's group.
+pub fn make_private(dir: &Path) -> io::Result<()> {
+    let metadata = fs::metadata(dir)?;
+    if metadata.uid() == own_uid() && metadata.mode() & 0o077 != 0 {
+        fs::set_permissions(dir, Permissions::from_mode(metadata.mode() & 0o7700))?;
     }
     Ok(())
 }
 
-/// Fails where this user could not change something below `path`.
-fn see_open(path: &Path) -> io::Result<()> {
-    let about = fs::symlink_metadata(path)?;
-    if about.is_symlink() {
+/// Fails unless this user can read and write everything below `path`.
+fn check_access(path: &Path) -> io::Result<()> {
+    let metadata = fs::symlink_metadata(path)?;
+    if metadata.is_symlink() {
         return Ok(());
     }
-    let mut wanted = Access::READ_OK | Access::WRITE_OK;
-    wanted.set(Access::EXEC_OK, about.is_dir());
-    access(path, wanted).map_err(|error| {
+    let mut required = Access::READ_OK | Access::WRITE_OK;
+    required.set(Access::EXEC_OK, metadata.is_dir());
+    access(path, required).map_err(|error| {
         io::Error::new(ErrorKind::PermissionDenied, format!("this user cannot access {}: {error}", path.display()))
     })?;
-    // There the archive writes already, for both.
-    if about.is_dir() && !path.ends_with(exchange::FOLDER) {
-        fs::read_dir(path)?.try_for_each(|entry| see_open(&entry?.path()))?;
+    // The archiver already writes shared files to the exchange directory.
+    if metadata.is_dir() && !path.ends_with(exchange::FOLDER) {
+        fs::read_dir(path)?.try_for_each(|entry| check_access(&entry?.path()))?;
     }
     Ok(())
 }
 
-fn user() -> u32 {
+fn own_uid() -> u32 {
     rustix::process::geteuid().as_raw()
 }
 
@@ -223,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_interrupted_goes_on_and_nobody_else_puts_anything_in() {
+    fn interrupted_transfer_resumes_and_ignores_other_directories() {
         let volume = tempfile::tempdir().unwrap();
         let at = |name: &str| volume.path().join(name);
         // Both names were exchanged, and some entries have moved.
@@ -239,37 +234,37 @@ mod tests {
             assert_eq!(fs::read_to_string(at("regent-agent/raft/log")).unwrap(), "regent-agent.7/raft");
             assert!(at("regent-agent/record.json").exists() && !at("regent-agent/.rest").exists());
             assert!(!at("regent-agent.7").exists() && at("regent-agent.8").exists());
-            close(&at("regent-agent")).unwrap();
+            make_private(&at("regent-agent")).unwrap();
             assert_eq!(mode(&at("regent-agent")), 0o700);
         }
     }
 
     #[test]
-    fn the_folder_of_another_clusters_agent_goes_when_its_user_comes() {
+    fn source_cluster_directory_is_removed_only_for_a_valid_id() {
         let volume = tempfile::tempdir().unwrap();
         let at = |name: &str| volume.path().join(name);
         for name in ["regent-agent", "regent-agent.0a-1b/raft", "regent-agent.more", "data"] {
             fs::create_dir_all(at(name)).unwrap();
         }
-        for (id, left) in [("/../data", 4), ("0a-1b", 3), ("0a-1b", 3)] {
+        for (id, remaining) in [("/../data", 4), ("0a-1b", 3), ("0a-1b", 3)] {
             fs::write(at("regent-agent/copied"), id).unwrap();
-            clear(&at("regent-agent"));
-            assert_eq!(fs::read_dir(volume.path()).unwrap().count(), left, "{id}");
+            remove_foreign(&at("regent-agent"));
+            assert_eq!(fs::read_dir(volume.path()).unwrap().count(), remaining, "{id}");
         }
     }
 
     #[test]
-    fn the_group_may_change_what_was_shared_until_it_is_closed() {
+    fn shared_directory_is_group_writable_until_made_private() {
         let volume = tempfile::tempdir().unwrap();
-        let folder = volume.path().join("regent-agent");
-        fs::create_dir_with_mode(&folder, 0o700).unwrap();
-        fs::write(folder.join("record.json"), "").unwrap();
-        fs::set_permissions(folder.join("record.json"), Permissions::from_mode(0o600)).unwrap();
-        std::os::unix::fs::symlink("/etc/hostname", folder.join("link")).unwrap();
-        share(&folder).unwrap();
-        assert_eq!((mode(&folder), mode(&folder.join("record.json"))), (0o770, 0o660));
-        close(&folder).unwrap();
-        assert_eq!((mode(&folder), mode(&folder.join("record.json"))), (0o700, 0o660));
+        let dir = volume.path().join("regent-agent");
+        fs::create_dir_with_mode(&dir, 0o700).unwrap();
+        fs::write(dir.join("record.json"), "").unwrap();
+        fs::set_permissions(dir.join("record.json"), Permissions::from_mode(0o600)).unwrap();
+        std::os::unix::fs::symlink("/etc/hostname", dir.join("link")).unwrap();
+        share(&dir).unwrap();
+        assert_eq!((mode(&dir), mode(&dir.join("record.json"))), (0o770, 0o660));
+        make_private(&dir).unwrap();
+        assert_eq!((mode(&dir), mode(&dir.join("record.json"))), (0o700, 0o660));
         share(&volume.path().join("none")).unwrap();
     }
 }

@@ -6,54 +6,47 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use regent_core::{Reason, pod_env};
-use regent_engine::Holdings;
-use regent_kube::access::Source;
-use regent_kube::events::{Happening, tell};
-use regent_kube::{Access, ApiError, Pod};
+use regent_engine::ServerPosition;
+use regent_kube::client::Source;
+use regent_kube::events::{PodEvent, send_event};
+use regent_kube::{ApiError, KubeClient, Pod};
 use regent_sys::fs;
 use tokio::time::sleep;
 
 use super::environment::{Environment, STATE_DIR};
-use super::{OTHER_TIME, bootstrap, inherited, keep_home, ownership};
+use super::{API_TIMEOUT, bootstrap, check_namespace, inherited, ownership};
 use crate::config::Config;
 
-/// Between two questions.
-const BETWEEN: Duration = Duration::from_secs(2);
-/// From the claim of an adoption to its end: a server is started and stopped meanwhile.
-const ADOPTION_MAX: Duration = Duration::from_secs(300);
-/// A restore that was interrupted has left this beside the data directory.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Runs from the bootstrap claim to the end of the adoption, which starts and stops a server.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(300);
+/// Suffix of the marker that an interrupted restore leaves next to the data directory.
 const UNFINISHED: &str = ".unfinished";
 
-/// The member's settings: those of the agent, the server's program, and where backups go.
-///
-/// # Errors
-/// Everything that is missing or wrong.
+/// The member's configuration, including the server binary and the backup repository.
 pub fn settings() -> anyhow::Result<Config> {
-    let mut config = made()?;
-    inherited::take(&mut config)?;
+    let mut config = base_config()?;
+    inherited::apply(&mut config)?;
     Ok(config)
 }
 
-/// The same for an adoption, which writes the old server's settings or needs them no more.
-///
-/// # Errors
-/// As [`settings`].
-pub(crate) fn settings_alone() -> anyhow::Result<Config> {
-    let mut config = made()?;
-    inherited::name(&mut config);
+/// Like [`settings`], without loading the adopted server's parameters. An adoption writes them, or no longer needs them.
+pub(crate) fn adoption_settings() -> anyhow::Result<Config> {
+    let mut config = base_config()?;
+    inherited::set_paths(&mut config);
     Ok(config)
 }
 
-fn made() -> anyhow::Result<Config> {
-    let environment = read()?.beside().context("cannot create a directory for passwords")?;
+fn base_config() -> anyhow::Result<Config> {
+    let environment = read_env()?.for_sidecar().context("cannot create a directory for passwords")?;
     let passwords = environment.password_files()?;
-    // As the founder: only that one ever restores, and a backup's server does not care.
+    // Configured as the bootstrap member, because only that one restores. For a backup's server it makes no difference.
     let namespace = environment.pod.namespace.clone();
-    let move_in = environment.move_in(false)?;
+    let source = environment.move_in(false)?;
     let mut config = environment.config(true, passwords);
-    config.move_in = move_in;
+    config.move_in = source;
     if let Some(backup) = &mut config.backup {
-        // Clusters of one name in two namespaces are two.
+        // Clusters in different namespaces may have the same name.
         backup.store = format!("{}/{namespace}", backup.store.trim_end_matches('/'));
         if let Some(directory) = backup.store.strip_prefix("file://") {
             fs::create_dir_all(directory).with_context(|| format!("backup.store: cannot create {directory}"))?;
@@ -65,147 +58,133 @@ fn made() -> anyhow::Result<Config> {
     Ok(config)
 }
 
-/// The agent's directory, whatever else is wrong.
+/// The agent's directory. Works even if the rest of the environment is invalid.
 pub fn state_dir() -> PathBuf {
     std::env::var_os(pod_env::STATE_DIR).map_or_else(|| STATE_DIR.into(), PathBuf::from)
 }
 
-/// Whether this pod's member founds the cluster, and has no data yet. Waits for the API server only where that may be.
+/// Whether this is the bootstrap member and has no data yet. Waits for the API server only if local checks pass.
 ///
 /// # Errors
-/// The volume is a copy of another namespace's, or cannot be read.
-pub async fn founds_anew() -> anyhow::Result<bool> {
-    let environment = read()?;
+/// The volume was copied from another namespace, or cannot be read.
+pub async fn needs_bootstrap() -> anyhow::Result<bool> {
+    let environment = read_env()?;
     let directory = &environment.state_dir;
     fs::create_dir_all(directory)?;
     if environment.ordinal != 0 || bootstrap::is_member(directory)? {
         return Ok(false);
     }
-    keep_home(directory, &environment.pod.namespace)?;
+    check_namespace(directory, &environment.pod.namespace)?;
     if has_data(environment.data_dir())? {
         return Ok(false);
     }
-    let access = Access::open(Source::InCluster, OTHER_TIME)?;
-    bootstrap::is_founder(&environment, &access).await
+    let access = KubeClient::open(Source::InCluster, API_TIMEOUT)?;
+    bootstrap::should_bootstrap(&environment, &access).await
 }
 
-/// Whether this pod's member belongs to a cluster, whatever its database is.
-///
-/// # Errors
-/// The agent's directory cannot be read.
+/// Whether this pod's member belongs to a cluster, regardless of the state of its data.
 pub fn is_member() -> anyhow::Result<bool> {
     bootstrap::is_member(&state_dir())
 }
 
-/// Only the first pod of a StatefulSet founds.
-///
-/// # Errors
-/// The environment is none of a pod.
+/// Only the first pod of a StatefulSet bootstraps the cluster.
 pub fn is_first_pod() -> anyhow::Result<bool> {
-    Ok(read()?.ordinal == 0)
+    Ok(read_env()?.ordinal == 0)
 }
 
-/// The arguments that this pod's server had before Regent, where its settings do not say them all.
-///
-/// # Errors
-/// The environment is none of a pod.
+/// The server's arguments before the adoption, if its configuration files do not cover them.
 pub fn old_arguments() -> anyhow::Result<Vec<String>> {
-    Ok(read()?.old_arguments)
+    Ok(read_env()?.old_arguments)
 }
 
-/// Whether anybody has founded the cluster. A record that the controller has still to make says no.
+/// Also false if the controller has not created the bootstrap record yet.
 ///
 /// # Errors
 /// The API server does not answer.
-pub async fn is_founded() -> anyhow::Result<bool> {
-    let environment = read()?;
-    let access = Access::open(Source::InCluster, OTHER_TIME)?;
-    match regent_kube::founding::is_founded(&access, &environment.pod.namespace, &environment.cluster).await {
-        Ok(founded) => Ok(founded),
+pub async fn is_bootstrapped() -> anyhow::Result<bool> {
+    let environment = read_env()?;
+    let access = KubeClient::open(Source::InCluster, API_TIMEOUT)?;
+    match regent_kube::bootstrap::is_bootstrapped(&access, &environment.pod.namespace, &environment.cluster).await {
+        Ok(bootstrapped) => Ok(bootstrapped),
         Err(ApiError::NotFound) => Ok(false),
         Err(error) => Err(error).context("cannot determine whether the cluster is already bootstrapped"),
     }
 }
 
-/// What founds the cluster has ended: the agent, which may have a user of its own, finds open what was left for it.
-///
-/// # Errors
-/// It cannot be opened.
-pub fn hand_over() -> anyhow::Result<()> {
-    if !ownership::is_of_its_own() {
+/// Shares the files left by the bootstrap with the agent, if it runs as a dedicated user.
+pub fn share_state_dir() -> anyhow::Result<()> {
+    if !ownership::has_dedicated_user() {
         return Ok(());
     }
     ownership::share(&state_dir()).context("cannot give the agent access to its directory")
 }
 
-/// Claims the founding for this pod's member; waits for the API server.
+/// Claims the bootstrap for this pod's member. Waits for the API server.
 ///
 /// # Errors
-/// As [`founds_anew`].
-pub async fn claims() -> anyhow::Result<bool> {
-    let environment = read()?;
-    keep_home(&environment.state_dir, &environment.pod.namespace)?;
-    let access = Access::open(Source::InCluster, OTHER_TIME)?;
-    bootstrap::is_founder(&environment, &access).await
+/// As [`needs_bootstrap`].
+pub async fn claim_bootstrap() -> anyhow::Result<bool> {
+    let environment = read_env()?;
+    check_namespace(&environment.state_dir, &environment.pod.namespace)?;
+    let access = KubeClient::open(Source::InCluster, API_TIMEOUT)?;
+    bootstrap::should_bootstrap(&environment, &access).await
 }
 
-/// Waits until the settings of the adopted server are there for this member. A cluster that was founded without an adoption has none.
-///
-/// # Errors
-/// The environment is none of a pod.
+/// Waits until the adopted server's parameters are published. A cluster bootstrapped without an adoption has none.
 pub async fn await_inherited() -> anyhow::Result<()> {
-    let environment = read()?;
-    let access = Access::open(Source::InCluster, OTHER_TIME)?;
+    let environment = read_env()?;
+    let access = KubeClient::open(Source::InCluster, API_TIMEOUT)?;
     let (namespace, cluster) = (&environment.pod.namespace, &environment.cluster);
-    let mut founded: Option<Instant> = None;
-    while founded.is_none_or(|since| since.elapsed() < ADOPTION_MAX) {
-        match regent_kube::founding::legacy(&access, namespace, cluster).await {
+    let mut bootstrapped_at: Option<Instant> = None;
+    while bootstrapped_at.is_none_or(|since| since.elapsed() < ADOPTION_TIMEOUT) {
+        match regent_kube::bootstrap::read_adopted(&access, namespace, cluster).await {
             Ok(Some(_)) => return Ok(()),
-            Ok(None) if is_founded().await.unwrap_or(false) => _ = founded.get_or_insert_with(Instant::now),
+            Ok(None) if is_bootstrapped().await.unwrap_or(false) => _ = bootstrapped_at.get_or_insert_with(Instant::now),
             Ok(None) | Err(ApiError::NotFound) => {}
             Err(error) => println!("Cannot read the adopted server's parameters from the API server, retrying: {error}"),
         }
         println!("Waiting for pod 0 to finish the adoption.");
-        sleep(BETWEEN).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-/// Gives the settings of an adopted server, and what it held, to all members that come.
-///
-/// # Errors
-/// They cannot be read.
-pub async fn share_inherited(held: &Holdings) -> anyhow::Result<()> {
-    let access = Access::open(Source::InCluster, OTHER_TIME)?;
-    inherited::share(&read()?, &access, held, OTHER_TIME).await
+/// Publishes the adopted server's parameters and position for the members that join later.
+pub async fn share_inherited(position: &ServerPosition) -> anyhow::Result<()> {
+    let access = KubeClient::open(Source::InCluster, API_TIMEOUT)?;
+    inherited::publish(&read_env()?, &access, position, API_TIMEOUT).await
 }
 
-/// What the adopted server held; nothing where an older agent has adopted it, or nobody.
+/// The adopted server's position. Empty if there was no adoption, or an older agent ran it.
 ///
 /// # Errors
 /// The API server does not answer.
-pub async fn adopted_held() -> anyhow::Result<Holdings> {
-    let environment = read()?;
-    let access = Access::open(Source::InCluster, OTHER_TIME)?;
-    let legacy = regent_kube::founding::legacy(&access, &environment.pod.namespace, &environment.cluster).await;
-    let held = legacy.context("the adopted server's position is unknown")?.unwrap_or_default().held;
-    if held.is_empty() { Ok(Holdings::default()) } else { serde_json::from_str(&held).context("the bootstrap record is damaged") }
-}
-
-/// An Event of the pod: people look there first. Nothing depends on it.
-pub async fn tell_people(happening: Happening) {
-    let Ok(environment) = read() else { return };
-    let pod: &Pod = &environment.pod;
-    let told = match Access::open(Source::InCluster, OTHER_TIME) {
-        Ok(access) => tell(&access, pod, &happening).await.map_err(|error| error.to_string()),
-        Err(error) => Err(error.to_string()),
-    };
-    if let Err(error) = told {
-        tracing::warn!(error, reason = happening.reason(), "An Event was not recorded");
+pub async fn adopted_position() -> anyhow::Result<ServerPosition> {
+    let environment = read_env()?;
+    let access = KubeClient::open(Source::InCluster, API_TIMEOUT)?;
+    let legacy = regent_kube::bootstrap::read_adopted(&access, &environment.pod.namespace, &environment.cluster).await;
+    let json = legacy.context("the adopted server's position is unknown")?.unwrap_or_default().held;
+    if json.is_empty() {
+        Ok(ServerPosition::default())
+    } else {
+        serde_json::from_str(&json).context("the bootstrap record is damaged")
     }
 }
 
-fn read() -> anyhow::Result<Environment> {
+/// Records a Kubernetes Event on the pod, on a best-effort basis.
+pub async fn record_event(event: PodEvent) {
+    let Ok(environment) = read_env() else { return };
+    let pod: &Pod = &environment.pod;
+    let result = match KubeClient::open(Source::InCluster, API_TIMEOUT) {
+        Ok(access) => send_event(&access, pod, &event).await.map_err(|error| error.to_string()),
+        Err(error) => Err(error.to_string()),
+    };
+    if let Err(error) = result {
+        tracing::warn!(error, reason = event.reason(), "An Event was not recorded");
+    }
+}
+
+fn read_env() -> anyhow::Result<Environment> {
     Ok(Environment::read(&|name| std::env::var(name).ok())?)
 }
 
@@ -224,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_count_unless_a_restore_was_interrupted() {
+    fn data_of_an_interrupted_restore_are_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         assert!(!has_data(&data).unwrap());

@@ -1,8 +1,8 @@
 //! The agent's client for the supervisor socket.
 //!
 //! ```text
-//!   agent ── ask(Ask, time) ──► [ task ] ── Request ──► supervisor
-//!         ◄── Result<Done, _> ─ [      ] ◄── Event ────
+//!   agent ── request, timeout ► [ task ] ── Request ──► supervisor
+//!         ◄── reply or error ── [      ] ◄── Event ────
 //!         ◄── LinkEvent ─────── [      ]   one connection, reopened whenever it breaks
 //! ```
 //!
@@ -14,7 +14,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use regent_engine::{EngineError, Fault, Host};
-use regent_supervisor::protocol::{Ask, Done, Event, Exited, Hello, LINE_MAX, PROTOCOL_VERSION, Refusal, RefusalKind, Request};
+use regent_supervisor::protocol::{
+    Event, Exited, Hello, LINE_MAX, PROTOCOL_VERSION, Refusal, RefusalKind, Request, Rpc, RpcReply,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -23,58 +25,55 @@ use tracing::{debug, info, warn};
 
 use super::supervisor_socket;
 
-/// Between two attempts to connect: doubles from the first to the last.
+/// Minimum and maximum delay between connection attempts. It doubles each time.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
-/// Longest wait for a connection, for the answer to `Hello`, and for the socket to take one request.
-const CONVERSATION: Duration = Duration::from_secs(2);
+/// Limits connecting together with the `Hello` handshake, and each write.
+const IO_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Requests that may wait to be sent.
-const ASKS_MAX: usize = 64;
+const REQUEST_QUEUE_LEN: usize = 64;
 
-/// Events that may wait for the agent. Progress beyond that is dropped.
-const EVENTS_MAX: usize = 256;
+/// Progress events are dropped when the queue is full.
+const EVENT_QUEUE_LEN: usize = 256;
 
-/// Room for one read.
 const READ_CHUNK: usize = 16 << 10;
 
-/// The way to the supervisor. Cheap to clone; the task behind it ends with the last clone.
+/// A cheaply clonable handle. The connection task ends when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct SupervisorLink {
-    orders: mpsc::Sender<QueuedRequest>,
+    requests: mpsc::Sender<QueuedRequest>,
     progress: watch::Sender<Progress>,
 }
 
-/// What happens at the supervisor, in order.
+/// Supervisor events, delivered in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LinkEvent {
-    /// Connected (again). What happened meanwhile is in it: `running`, `last_exit`, `nonce`.
+    /// Connected or reconnected. `running`, `last_exit` and `nonce` show what happened in between.
     Connected(Hello),
-    /// The connection broke. Requests without an answer have failed with [`LinkError::OutcomeUnknown`] before.
+    /// The connection broke. Pending requests have already failed with [`LinkError::OutcomeUnknown`].
     Lost,
-    /// The server is dying: a hint, its end follows.
+    /// An early hint that the server is exiting. `Exited` follows.
     Dying,
     /// The server has ended and its process tree is empty.
     Exited(Exited),
-    /// The supervisor was told to end: hand over, stop the server, then [`Ask::Exit`].
+    /// The supervisor was asked to shut down. The agent switches over, stops the server, then sends [`Rpc::Exit`].
     ShutdownRequested,
-    /// A line of the running tool.
+    /// An output line of the running tool.
     Progress(String),
 }
 
-/// How far a long job has come, as its engine told.
+/// Progress of a long job, as reported by the engine.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Progress {
-    /// 0..=1.
+    /// Completed fraction, 0..=1.
     pub share: f64,
-    /// In words.
+    /// Description of the current step.
     pub what: String,
 }
 
-/// Why a request has no good answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
-    /// The supervisor refused or failed, in its words.
+    /// The supervisor refused the request, or failed to execute it.
     #[error("{}", .0.words)]
     Refused(Refusal),
     /// There is no connection: the request was not sent.
@@ -83,64 +82,56 @@ pub enum LinkError {
     /// The connection broke before the answer came.
     #[error("the connection to the supervisor broke: outcome unknown")]
     OutcomeUnknown,
-    /// No answer in time.
     #[error("no answer from the supervisor in time: outcome unknown")]
     Timeout,
 }
 
-/// A request on its way to the task.
 #[derive(Debug)]
 struct QueuedRequest {
-    what: Ask,
-    answer: oneshot::Sender<Result<Done, LinkError>>,
+    rpc: Rpc,
+    reply_tx: oneshot::Sender<Result<RpcReply, LinkError>>,
 }
 
-/// The task's state.
 struct Task {
     path: PathBuf,
-    orders: mpsc::Receiver<QueuedRequest>,
+    requests: mpsc::Receiver<QueuedRequest>,
     events: mpsc::Sender<LinkEvent>,
     next_id: u64,
-    asked_to_exit: bool,
+    exit_requested: bool,
 }
 
-/// One connection.
 struct Connection {
     stream: UnixStream,
     input: Vec<u8>,
-    waiting: HashMap<u64, oneshot::Sender<Result<Done, LinkError>>>,
+    pending: HashMap<u64, oneshot::Sender<Result<RpcReply, LinkError>>>,
     is_shutting_down: bool,
 }
 
-/// Why a connection ended.
-enum End {
-    /// It broke; the next one follows.
+enum CloseReason {
+    /// The task reconnects.
     Broken(String),
-    /// Nobody needs us any more.
-    Unneeded,
+    LinkDropped,
 }
 
-// === impl SupervisorLink ===
-
 impl SupervisorLink {
-    /// Connects in the background, again and again. The receiver must be read: a full queue delays replies.
+    /// Connects and reconnects in the background. The receiver must be read, because a full queue delays replies.
     #[must_use]
     pub fn connect(path: &Path) -> (Self, mpsc::Receiver<LinkEvent>) {
-        let (orders, incoming) = mpsc::channel(ASKS_MAX);
-        let (events, receiver) = mpsc::channel(EVENTS_MAX);
-        let task = Task { path: path.to_path_buf(), orders: incoming, events, next_id: 1, asked_to_exit: false };
+        let (requests, incoming) = mpsc::channel(REQUEST_QUEUE_LEN);
+        let (events, receiver) = mpsc::channel(EVENT_QUEUE_LEN);
+        let task = Task { path: path.to_path_buf(), requests: incoming, events, next_id: 1, exit_requested: false };
         tokio::spawn(task.run());
-        (Self { orders, progress: watch::Sender::default() }, receiver)
+        (Self { requests, progress: watch::Sender::default() }, receiver)
     }
 
-    /// Asks, and waits for the answer, both within `limit`.
+    /// Sends a request and waits for the reply, both within `timeout`.
     ///
     /// # Errors
-    /// Only [`LinkError::Refused`] and [`LinkError::NotConnected`] say that nothing has changed.
-    pub async fn ask(&self, what: Ask, limit: Duration) -> Result<Done, LinkError> {
-        let deadline = Instant::now() + limit;
-        let (answer, reply) = oneshot::channel();
-        match timeout_at(deadline, self.orders.send(QueuedRequest { what, answer })).await {
+    /// Only [`LinkError::Refused`] and [`LinkError::NotConnected`] guarantee that nothing has changed.
+    pub async fn request(&self, rpc: Rpc, timeout: Duration) -> Result<RpcReply, LinkError> {
+        let deadline = Instant::now() + timeout;
+        let (reply_tx, reply) = oneshot::channel();
+        match timeout_at(deadline, self.requests.send(QueuedRequest { rpc, reply_tx })).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) | Err(_) => return Err(LinkError::NotConnected),
         }
@@ -151,7 +142,7 @@ impl SupervisorLink {
         }
     }
 
-    /// What engines tell by [`Host::progress`].
+    /// Subscribes to what engines report through [`Host::progress`].
     #[must_use]
     pub fn progress_of_jobs(&self) -> watch::Receiver<Progress> {
         self.progress.subscribe()
@@ -160,8 +151,8 @@ impl SupervisorLink {
 
 #[async_trait]
 impl Host for SupervisorLink {
-    async fn ask(&self, what: Ask, deadline: Duration) -> Result<Done, EngineError> {
-        Self::ask(self, what, deadline).await.map_err(|error| {
+    async fn ask(&self, rpc: Rpc, deadline: Duration) -> Result<RpcReply, EngineError> {
+        Self::request(self, rpc, deadline).await.map_err(|error| {
             let fault = match &error {
                 LinkError::Refused(refusal) => fault_of(refusal.kind),
                 LinkError::NotConnected => Fault::Unreachable,
@@ -171,8 +162,8 @@ impl Host for SupervisorLink {
         })
     }
 
-    fn progress(&self, share: f64, what: &str) {
-        self.progress.send_replace(Progress { share: share.clamp(0.0, 1.0), what: what.to_owned() });
+    fn progress(&self, fraction: f64, step: &str) {
+        self.progress.send_replace(Progress { share: fraction.clamp(0.0, 1.0), what: step.to_owned() });
     }
 }
 
@@ -185,8 +176,6 @@ fn fault_of(kind: RefusalKind) -> Fault {
         RefusalKind::Other => Fault::Tool,
     }
 }
-
-// === impl Task ===
 
 impl Task {
     async fn run(mut self) {
@@ -209,13 +198,13 @@ impl Task {
                 return;
             }
             let end = self.serve(&mut connection).await;
-            for (_, answer) in connection.waiting.drain() {
-                let _ = answer.send(Err(LinkError::OutcomeUnknown));
+            for (_, reply_tx) in connection.pending.drain() {
+                let _ = reply_tx.send(Err(LinkError::OutcomeUnknown));
             }
             match end {
-                End::Broken(_) if self.asked_to_exit || self.orders.is_closed() => {}
-                End::Broken(why) => warn!(why, "lost the connection to the supervisor"),
-                End::Unneeded => return,
+                CloseReason::Broken(_) if self.exit_requested || self.requests.is_closed() => {}
+                CloseReason::Broken(reason) => warn!(reason, "lost the connection to the supervisor"),
+                CloseReason::LinkDropped => return,
             }
             // A supervisor that accepts and drops at once must not make us spin.
             if self.events.send(LinkEvent::Lost).await.is_err() || !self.refuse_for(BACKOFF.0).await {
@@ -224,55 +213,55 @@ impl Task {
         }
     }
 
-    /// Waits; requests that come meanwhile are refused. `false`: nobody needs us any more.
+    /// Refuses requests for `pause`. Returns `false` if the link was dropped.
     async fn refuse_for(&mut self, pause: Duration) -> bool {
         let until = sleep(pause);
         tokio::pin!(until);
         loop {
             tokio::select! {
                 () = &mut until => return true,
-                order = self.orders.recv() => match order {
-                    Some(order) => { let _ = order.answer.send(Err(LinkError::NotConnected)); }
+                request = self.requests.recv() => match request {
+                    Some(request) => { let _ = request.reply_tx.send(Err(LinkError::NotConnected)); }
                     None => return false,
                 },
             }
         }
     }
 
-    /// Sends requests and hands out what comes back, until the connection ends.
-    async fn serve(&mut self, connection: &mut Connection) -> End {
+    /// Sends requests and dispatches replies and events until the connection ends.
+    async fn serve(&mut self, connection: &mut Connection) -> CloseReason {
         loop {
             while let Some(event) = match connection.next_event() {
                 Ok(event) => event,
-                Err(why) => return End::Broken(why),
+                Err(reason) => return CloseReason::Broken(reason),
             } {
-                if self.hand_out(event, connection).await.is_err() {
-                    return End::Unneeded;
+                if self.dispatch(event, connection).await.is_err() {
+                    return CloseReason::LinkDropped;
                 }
             }
             tokio::select! {
-                read = connection.read() => if let Err(why) = read { return End::Broken(why) },
-                order = self.orders.recv() => {
-                    let Some(QueuedRequest { what, answer }) = order else { return End::Unneeded };
-                    self.asked_to_exit = matches!(what, Ask::Exit);
+                read = connection.read() => if let Err(reason) = read { return CloseReason::Broken(reason) },
+                request = self.requests.recv() => {
+                    let Some(QueuedRequest { rpc, reply_tx }) = request else { return CloseReason::LinkDropped };
+                    self.exit_requested = matches!(rpc, Rpc::Exit);
                     let id = self.next_id;
                     self.next_id += 1;
-                    connection.waiting.retain(|_, answer| !answer.is_closed());
-                    connection.waiting.insert(id, answer);
-                    if let Err(why) = connection.write(&Request { id, what }).await {
-                        return End::Broken(why);
+                    connection.pending.retain(|_, reply_tx| !reply_tx.is_closed());
+                    connection.pending.insert(id, reply_tx);
+                    if let Err(reason) = connection.write(&Request { id, what: rpc }).await {
+                        return CloseReason::Broken(reason);
                     }
                 }
             }
         }
     }
 
-    async fn hand_out(&self, event: Event, connection: &mut Connection) -> Result<(), mpsc::error::SendError<LinkEvent>> {
+    async fn dispatch(&self, event: Event, connection: &mut Connection) -> Result<(), mpsc::error::SendError<LinkEvent>> {
         match event {
             Event::Reply { id, result } => {
-                // Nobody waits any more when the time was over.
-                if let Some(answer) = connection.waiting.remove(&id) {
-                    let _ = answer.send(result.map_err(LinkError::Refused));
+                // The caller may have timed out.
+                if let Some(reply_tx) = connection.pending.remove(&id) {
+                    let _ = reply_tx.send(result.map_err(LinkError::Refused));
                 }
                 Ok(())
             }
@@ -289,39 +278,37 @@ impl Task {
     }
 }
 
-// === impl Connection ===
-
 impl Connection {
-    /// Connects and says hello.
+    /// Connects and performs the `Hello` handshake.
     async fn open(path: &Path) -> Result<(Self, Hello), String> {
-        let conversation = async {
+        let handshake = async {
             let stream = supervisor_socket::connect(path).await?;
-            let mut connection = Self { stream, input: Vec::new(), waiting: HashMap::new(), is_shutting_down: false };
-            let pass = supervisor_socket::pass(path);
-            connection.write(&Request { id: 0, what: Ask::Hello { version: PROTOCOL_VERSION, pass } }).await?;
+            let mut connection = Self { stream, input: Vec::new(), pending: HashMap::new(), is_shutting_down: false };
+            let token = supervisor_socket::token(path);
+            connection.write(&Request { id: 0, what: Rpc::Hello { version: PROTOCOL_VERSION, pass: token } }).await?;
             loop {
                 match connection.next_event()? {
-                    Some(Event::Reply { id: 0, result: Ok(Done::Hello(hello)) }) => return Ok((connection, hello)),
+                    Some(Event::Reply { id: 0, result: Ok(RpcReply::Hello(hello)) }) => return Ok((connection, hello)),
                     Some(Event::Reply { result, .. }) => return Err(format!("unexpected handshake response: {result:?}")),
-                    // Before our hello it tells nobody anything.
+                    // The supervisor sends no events before the handshake.
                     Some(_) => {}
                     None => connection.read().await?,
                 }
             }
         };
-        timeout(CONVERSATION, conversation).await.unwrap_or_else(|_| Err("the supervisor does not answer".to_owned()))
+        timeout(IO_TIMEOUT, handshake).await.unwrap_or_else(|_| Err("the supervisor does not answer".to_owned()))
     }
 
     async fn write(&mut self, request: &Request) -> Result<(), String> {
         let mut line = serde_json::to_vec(request).map_err(|error| error.to_string())?;
         line.push(b'\n');
-        match timeout(CONVERSATION, self.stream.write_all(&line)).await {
+        match timeout(IO_TIMEOUT, self.stream.write_all(&line)).await {
             Ok(written) => written.map_err(|error| error.to_string()),
             Err(_) => Err("the supervisor does not read".to_owned()),
         }
     }
 
-    /// Reads what is there. Loses nothing when it is dropped half-way.
+    /// Appends the available bytes to `input`. Cancel-safe.
     async fn read(&mut self) -> Result<(), String> {
         self.input.reserve(READ_CHUNK);
         match self.stream.read_buf(&mut self.input).await {
@@ -347,10 +334,10 @@ mod tests {
 
     use super::*;
 
-    const LIMIT: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(5);
 
-    fn hello(nonce: u64) -> Done {
-        Done::Hello(Hello {
+    fn hello(nonce: u64) -> RpcReply {
+        RpcReply::Hello(Hello {
             build: None,
             server_replaced: false,
             nonce,
@@ -374,12 +361,12 @@ mod tests {
     async fn accept(listener: &UnixListener, nonce: u64) -> BufReader<UnixStream> {
         let (stream, _) = listener.accept().await.unwrap();
         let mut stream = BufReader::new(stream);
-        assert_eq!(request(&mut stream).await.what, Ask::Hello { version: PROTOCOL_VERSION, pass: String::new() });
+        assert_eq!(read_request(&mut stream).await.what, Rpc::Hello { version: PROTOCOL_VERSION, pass: String::new() });
         send(&mut stream, &Event::Reply { id: 0, result: Ok(hello(nonce)) }).await;
         stream
     }
 
-    async fn request(stream: &mut BufReader<UnixStream>) -> Request {
+    async fn read_request(stream: &mut BufReader<UnixStream>) -> Request {
         let mut line = String::new();
         stream.read_line(&mut line).await.unwrap();
         serde_json::from_str(&line).unwrap()
@@ -391,33 +378,33 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn events_and_replies_come_in_order_and_a_broken_connection_leaves_the_outcome_unknown() {
+    async fn messages_arrive_in_order_and_disconnect_leaves_outcome_unknown() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("s.sock");
         let (link, mut events) = SupervisorLink::connect(&path);
-        let mut first = link.ask(Ask::Kill, LIMIT).await;
+        let mut first = link.request(Rpc::Kill, TIMEOUT).await;
         assert_eq!(first, Err(LinkError::NotConnected));
         let listener = UnixListener::bind(&path).unwrap();
         let mut stream = accept(&listener, 7).await;
         assert!(matches!(events.recv().await, Some(LinkEvent::Connected(hello)) if hello.nonce == 7));
 
-        let (answer, ()) = tokio::join!(link.ask(Ask::ProbeDisk, LIMIT), async {
-            let asked = request(&mut stream).await;
+        let (reply, ()) = tokio::join!(link.request(Rpc::ProbeDisk, TIMEOUT), async {
+            let received = read_request(&mut stream).await;
             send(&mut stream, &Event::ShutdownRequested).await;
             send(&mut stream, &Event::ShutdownRequested).await;
             send(
                 &mut stream,
-                &Event::Reply { id: asked.id, result: Ok(Done::Probed { us: 5, free_bytes: 1 << 30, size_bytes: 0 }) },
+                &Event::Reply { id: received.id, result: Ok(RpcReply::Probed { us: 5, free_bytes: 1 << 30, size_bytes: 0 }) },
             )
             .await;
         });
-        assert_eq!(answer, Ok(Done::Probed { us: 5, free_bytes: 1 << 30, size_bytes: 0 }));
+        assert_eq!(reply, Ok(RpcReply::Probed { us: 5, free_bytes: 1 << 30, size_bytes: 0 }));
         assert_eq!(events.recv().await, Some(LinkEvent::ShutdownRequested));
 
         let mut stream = Some(stream);
-        (first, ()) = tokio::join!(link.ask(Ask::Kill, LIMIT), async {
+        (first, ()) = tokio::join!(link.request(Rpc::Kill, TIMEOUT), async {
             let mut broken = stream.take().unwrap();
-            request(&mut broken).await;
+            read_request(&mut broken).await;
         });
         assert_eq!(first, Err(LinkError::OutcomeUnknown));
         assert_eq!(events.recv().await, Some(LinkEvent::Lost));
@@ -426,13 +413,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_silent_supervisor_costs_no_more_than_the_limit() {
+    async fn request_to_unresponsive_supervisor_times_out() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("s.sock");
         let listener = UnixListener::bind(&path).unwrap();
         let (link, mut events) = SupervisorLink::connect(&path);
         let _stream = accept(&listener, 1).await;
         events.recv().await.unwrap();
-        assert_eq!(link.ask(Ask::Kill, Duration::from_millis(50)).await, Err(LinkError::Timeout));
+        assert_eq!(link.request(Rpc::Kill, Duration::from_millis(50)).await, Err(LinkError::Timeout));
     }
 }

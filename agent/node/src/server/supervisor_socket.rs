@@ -3,47 +3,45 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use regent_supervisor::{pass_file, sealed_name};
+use regent_supervisor::{abstract_name, token_file};
 use regent_sys::fs;
 use tokio::net::UnixStream;
 
 use crate::pod::ownership;
 
-/// Connects to the supervisor behind `path`.
-///
-/// # Errors
-/// In words: nobody listens, or somebody who cannot be the supervisor.
+/// Fails if nothing listens on `path`, or if the listener's user cannot be the supervisor's.
 pub(crate) async fn connect(path: &Path) -> Result<UnixStream, String> {
     let stream = open(path).await.map_err(|error| error.to_string())?;
-    let who = stream.peer_cred().map_err(|error| format!("cannot identify the listening process: {error}"))?.uid();
-    let beside = std::env::var(ownership::SUPERVISOR).ok().and_then(|user| user.parse::<u32>().ok());
+    let peer_uid = stream.peer_cred().map_err(|error| format!("cannot identify the listening process: {error}"))?.uid();
+    let supervisor_uid = std::env::var(ownership::SUPERVISOR_USER).ok().and_then(|user| user.parse::<u32>().ok());
     match rustix::process::geteuid().as_raw() {
-        own if who == 0 || who == own || Some(who) == beside => Ok(stream),
+        own_uid if peer_uid == 0 || peer_uid == own_uid || Some(peer_uid) == supervisor_uid => Ok(stream),
         0 => {
             tracing::warn!(
-                user = who,
+                user = peer_uid,
                 "The supervisor is not root, so code in the database can impersonate it. Run `regent supervise --user …` as root"
             );
             Ok(stream)
         }
-        own => Err(format!(
-            "{} is not the supervisor's: user {who} listens there, neither root nor this agent's own user ({own}); stop that \
+        own_uid => Err(format!(
+            "{} is not the supervisor's: user {peer_uid} listens there, neither root nor this agent's own user ({own_uid}); stop that \
              process, and put the socket into a directory that only root can change",
             path.display()
         )),
     }
 }
 
-/// What shows the supervisor in a pod that this is the agent's container: others of the pod do not have the file. Empty where there is none.
-pub(crate) fn pass(path: &Path) -> String {
-    fs::read_to_string(pass_file(path)).unwrap_or_default()
+/// The token that identifies the agent's container to the supervisor. The pod's other containers lack its file. Empty if there is
+/// none.
+pub(crate) fn token(path: &Path) -> String {
+    fs::read_to_string(token_file(path)).unwrap_or_default()
 }
 
-/// In a container the file may have been replaced: the name that cannot be counts, where somebody is behind it.
+/// Prefers the abstract socket, because in a container the socket file may have been replaced.
 async fn open(path: &Path) -> std::io::Result<UnixStream> {
-    if let Some(sealed) = sealed_name(path) {
-        match UnixStream::connect(&sealed).await {
-            // An older supervisor, or one on a plain machine.
+    if let Some(name) = abstract_name(path) {
+        match UnixStream::connect(&name).await {
+            // An older supervisor, or one outside a container.
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => {}
             connected => return connected,
         }
@@ -59,7 +57,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_socket_that_was_replaced_is_passed_by() {
+    async fn abstract_socket_is_preferred_to_the_socket_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("s.sock");
         let serve = |listener: UnixListener, letter: u8| {
@@ -72,7 +70,7 @@ mod tests {
         let letter = async || connect(&path).await.unwrap().read_u8().await.unwrap();
         serve(UnixListener::bind(&path).unwrap(), b'f');
         assert_eq!(letter().await, b'f');
-        serve(UnixListener::bind(sealed_name(&path).unwrap()).unwrap(), b's');
+        serve(UnixListener::bind(abstract_name(&path).unwrap()).unwrap(), b's');
         assert_eq!(letter().await, b's');
     }
 }

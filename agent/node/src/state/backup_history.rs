@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use regent_archive::{fork, founding_id};
+use regent_archive::{fork, history_id};
 use regent_sys::file::replace;
 use regent_sys::fs::Permissions;
 
@@ -14,8 +14,8 @@ use super::exchange;
 const FILE: &str = "backup-forks";
 
 /// The ID of the history of this data incarnation. Blocks.
-pub fn current(directory: &Path, cluster_id: &str, life: u64) -> String {
-    let root = founding_id(cluster_id, life);
+pub fn current(directory: &Path, cluster_id: &str, incarnation: u64) -> String {
+    let root = history_id(cluster_id, incarnation);
     read(directory).lines().rfind(|id| fork::is_fork_of(id, &root)).map_or_else(|| root.clone(), str::to_owned)
 }
 

@@ -5,22 +5,23 @@ use std::path::Path;
 use regent_core::backup::{BackupStatus, Rehearsal};
 
 use super::exchange;
+pub use crate::compat::state_backup_status::*;
 
 /// The status that the archiver writes.
 pub const FILE: &str = "backup.json";
-/// Whoever wants a backup now makes this file.
-pub const WANTED: &str = "backup.wanted";
-/// A command that has changed the repository makes this file, so that the archiver reads it again.
-pub const RESCAN: &str = "backup.rescan";
-/// Left for the agent ([`super::exchange`]): how the last rehearsal went.
+/// Creating this file requests an immediate backup.
+pub const REQUEST_FILE: &str = "backup.wanted";
+/// A command that has changed the repository creates this file, so that the archiver reads the repository again.
+pub const RESCAN_FILE: &str = "backup.rescan";
+/// The result of the last upgrade rehearsal, in the [`super::exchange`] directory.
 pub const REHEARSAL: &str = "upgrade.json";
 
-/// How the backups are, as this member's archive process has told last. Blocks.
+/// The backup status that this member's archiver last reported. Blocks.
 pub fn read(directory: &Path) -> Option<BackupStatus> {
     serde_json::from_slice(&exchange::read(&directory.join(FILE)).ok()?).ok()
 }
 
-/// Of the last rehearsal, if there was one. Blocks.
-pub fn rehearsal(folder: &Path) -> Option<Rehearsal> {
-    serde_json::from_slice(&exchange::read(&folder.join(REHEARSAL)).ok()?).ok()
+/// The result of the last upgrade rehearsal, if any. Blocks.
+pub fn rehearsal(dir: &Path) -> Option<Rehearsal> {
+    serde_json::from_slice(&exchange::read(&dir.join(REHEARSAL)).ok()?).ok()
 }

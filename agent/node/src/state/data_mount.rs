@@ -18,15 +18,13 @@ pub struct DataMount {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct MountRecord {
     data_dir: PathBuf,
     mount_point: PathBuf,
     /// The nonce of a supervisor that started without the volume. Its mount namespace is private, so it never sees a later mount.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     refused_supervisor: Option<u64>,
 }
-
-// === impl DataMount ===
 
 impl DataMount {
     pub fn new(agent_directory: &Path, data_dir: &Path) -> Self {
@@ -36,8 +34,8 @@ impl DataMount {
     /// Why the data directory must not be used. With the nonce of a connected `supervisor`, the result is recorded.
     pub fn problem(&self, supervisor: Option<u64>) -> Option<String> {
         let cause = self.check(supervisor).unwrap_or_else(|error| Some(format!("cannot check the data volume: {error}")))?;
-        let accept = format!("If you moved the data on purpose, delete {} first", self.file.display());
-        Some(Reason::VolumeNotMounted.tag(format!("{cause}: mount it and restart the supervisor. {accept}")))
+        let hint = format!("If you moved the data on purpose, delete {} first", self.file.display());
+        Some(Reason::VolumeNotMounted.tag(format!("{cause}: mount it and restart the supervisor. {hint}")))
     }
 
     /// Records the present mount point, unless one is known.
@@ -69,22 +67,22 @@ impl DataMount {
     }
 
     fn current(&self) -> io::Result<PathBuf> {
-        // The directory may be missing, or closed to the agent's user. Symbolic links are resolved as far as possible.
-        let resolve = |above: &Path| Some(fs::canonicalize(above).ok()?.join(self.data_dir.strip_prefix(above).ok()?));
+        // The directory may be missing, or inaccessible to the agent's user. Symbolic links are resolved as far as possible.
+        let resolve = |ancestor: &Path| Some(fs::canonicalize(ancestor).ok()?.join(self.data_dir.strip_prefix(ancestor).ok()?));
         let path = self.data_dir.ancestors().find_map(resolve).unwrap_or_else(|| self.data_dir.clone());
         Ok(mounts::mount_point(&String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?), &path))
     }
 
     /// Another `data_dir` in the configuration is a deliberate move.
-    fn read(&self) -> io::Result<Option<Stored>> {
+    fn read(&self) -> io::Result<Option<MountRecord>> {
         match fs::read(&self.file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            text => Ok(Some(serde_json::from_slice::<Stored>(&text?)?).filter(|stored| stored.data_dir == self.data_dir)),
+            text => Ok(Some(serde_json::from_slice::<MountRecord>(&text?)?).filter(|stored| stored.data_dir == self.data_dir)),
         }
     }
 
     fn write(&self, mount_point: PathBuf, refused_supervisor: Option<u64>) {
-        let stored = Stored { data_dir: self.data_dir.clone(), mount_point, refused_supervisor };
+        let stored = MountRecord { data_dir: self.data_dir.clone(), mount_point, refused_supervisor };
         if let Err(error) = serde_json::to_vec(&stored).map_err(io::Error::from).and_then(|text| write_private(&self.file, text))
         {
             tracing::warn!(%error, file = %self.file.display(), "Cannot record the mount point of the data volume");

@@ -8,7 +8,6 @@ use regent_engine::DatabaseCa;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-/// The longest wait for the disk.
 pub const DISK_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The CA that is saved in the agent's `directory`.

@@ -5,107 +5,99 @@ use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
+pub use crate::compat::state_exchange::*;
 use regent_sys::file::write_shared;
 use regent_sys::fs::{self, OpenOptions, Permissions};
 use rustix::fs::OFlags;
 use serde_json::Value;
 
-/// Its name there.
 pub const FOLDER: &str = "exchange";
-/// Older agents have it in their directory itself.
-const SAID: [&str; 3] = ["backup.json", "restore-wish.json", "restore-told.json"];
-/// How far a restore is that the agent was asked for; in its own directory.
-pub const STEP: &str = "restore-step.json";
-/// No word is longer, in bytes.
-const WORD: u64 = 16 << 20;
+/// Older agents keep these files directly in the agent directory.
+const LEGACY_FILES: [&str; 3] = ["backup.json", "restore-wish.json", "restore-told.json"];
+/// The progress of a restore. It is in the agent directory, not the exchange directory.
+pub const PROGRESS_FILE: &str = "restore-step.json";
+const MAX_FILE_BYTES: u64 = 16 << 20;
 
-/// Makes the folder in `home`, the agent's directory, with what was said before.
-///
-/// # Errors
-/// It is not there, and cannot be made.
-pub fn make(home: &Path) -> io::Result<()> {
-    let (folder, part) = (home.join(FOLDER), home.join("exchange.part"));
-    match fs::symlink_metadata(&folder) {
-        Ok(_) => return forget_wish(home, &folder),
+/// Creates the exchange directory in `home`, the agent directory, and copies the legacy files into it.
+pub fn create(home: &Path) -> io::Result<()> {
+    let (dir, temp) = (home.join(FOLDER), home.join("exchange.part"));
+    match fs::symlink_metadata(&dir) {
+        Ok(_) => return drop_stale_request(home, &dir),
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         Err(_) => {}
     }
-    match fs::remove_dir_all(&part) {
+    match fs::remove_dir_all(&temp) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    fs::create_dir(&part)?;
-    // Two users may write there, who have a group in common.
-    fs::set_permissions(&part, Permissions::from_mode(0o2770))?;
-    for name in SAID {
-        if let Ok(word) = read(&home.join(name)) {
-            write_shared(&part.join(name), &word)?;
+    fs::create_dir(&temp)?;
+    // Two users with a common group write here.
+    fs::set_permissions(&temp, Permissions::from_mode(0o2770))?;
+    for name in LEGACY_FILES {
+        if let Ok(content) = read(&home.join(name)) {
+            write_shared(&temp.join(name), &content)?;
         }
     }
-    fs::rename(part, folder)
+    fs::rename(temp, dir)
 }
 
-/// An older agent was here meanwhile, which leaves word in `home`: what was wanted in the folder is over, and would begin anew. Only what the
-/// agent still waits for goes on.
-fn forget_wish(home: &Path, folder: &Path) -> io::Result<()> {
-    let (wanted, of_older) = (folder.join(SAID[1]), home.join(SAID[0]));
-    // It has put a file of its own in the place of the link.
-    let was_here = fs::symlink_metadata(of_older).is_ok_and(|about| about.is_file());
-    let (true, Ok(wish)) = (was_here, read(&wanted)) else { return Ok(()) };
-    let step = match read(&home.join(STEP)) {
-        // The agent has a user of its own, who knows.
+/// Removes a restore request that an older agent has superseded by using the files in `home`. It would otherwise run again. A
+/// request that the agent still waits for is kept.
+fn drop_stale_request(home: &Path, dir: &Path) -> io::Result<()> {
+    let (request_file, legacy_status) = (dir.join(LEGACY_FILES[1]), home.join(LEGACY_FILES[0]));
+    // An older agent replaces the link with a regular file.
+    let older_ran = fs::symlink_metadata(legacy_status).is_ok_and(|metadata| metadata.is_file());
+    let (true, Ok(request)) = (older_ran, read(&request_file)) else { return Ok(()) };
+    let progress = match read(&home.join(PROGRESS_FILE)) {
+        // Only the agent's dedicated user can read the file, so the decision is left to it.
         Err(error) if error.kind() != ErrorKind::NotFound => return Ok(()),
-        step => step.unwrap_or_default(),
+        progress => progress.unwrap_or_default(),
     };
-    let [wish, step] = [wish, step].map(|text| serde_json::from_slice::<Value>(&text).unwrap_or_default());
-    let is_awaited = step["over"] == false && step["id"] == wish["id"];
-    if is_awaited { Ok(()) } else { fs::remove_file(wanted) }
+    let [request, progress] = [request, progress].map(|text| serde_json::from_slice::<Value>(&text).unwrap_or_default());
+    let is_awaited = progress["over"] == false && progress["id"] == request["id"];
+    if is_awaited { Ok(()) } else { fs::remove_file(request_file) }
 }
 
-/// The same in a folder that is there and lies elsewhere: the server goes on keeping what the backups lack.
-pub fn bring(home: &Path, folder: &Path) {
-    let (from, to) = (home.join(SAID[0]), folder.join(SAID[0]));
-    let brought = match fs::symlink_metadata(&to) {
-        Err(error) if error.kind() == ErrorKind::NotFound => read(&from).and_then(|word| write_shared(&to, &word)),
+/// Copies the legacy backup status to an existing exchange directory elsewhere, so that the server keeps retaining unarchived WAL
+/// or binlog.
+pub fn migrate_status(home: &Path, dir: &Path) {
+    let (from, to) = (home.join(LEGACY_FILES[0]), dir.join(LEGACY_FILES[0]));
+    let copied = match fs::symlink_metadata(&to) {
+        Err(error) if error.kind() == ErrorKind::NotFound => read(&from).and_then(|content| write_shared(&to, &content)),
         _ => Ok(()),
     };
-    if let Err(error) = brought {
+    if let Err(error) = copied {
         tracing::debug!(%error, "The backup status is not known yet");
     }
 }
 
-/// An older agent that comes back finds in `home` how the backups are: its server keeps what they lack.
-pub(crate) fn lead_older(home: &Path) {
-    let part = home.join("backup.link");
-    let _left = fs::remove_file(&part);
-    let made = fs::symlink(Path::new(FOLDER).join(SAID[0]), &part).and_then(|()| fs::rename(&part, home.join(SAID[0])));
-    if let Err(error) = made {
+/// Links the backup status into `home`, so that after a downgrade the server still retains unarchived WAL or binlog.
+pub(crate) fn link_legacy_status(home: &Path) {
+    let temp = home.join("backup.link");
+    let _stale = fs::remove_file(&temp);
+    let linked =
+        fs::symlink(Path::new(FOLDER).join(LEGACY_FILES[0]), &temp).and_then(|()| fs::rename(&temp, home.join(LEGACY_FILES[0])));
+    if let Err(error) = linked {
         tracing::debug!(%error, "Cannot publish the backup status for older agents");
     }
 }
 
-/// A word that was left.
-///
-/// # Errors
-/// There is none.
+/// Reads a file that another user may have written.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
-    read_end(path, WORD)
+    read_tail(path, MAX_FILE_BYTES)
 }
 
-/// The last `most` bytes of a file that another user may have put there: no link leads elsewhere, and no pipe holds anybody up.
-///
-/// # Errors
-/// It is no file, or cannot be read.
-pub(crate) fn read_end(path: &Path, most: u64) -> io::Result<Vec<u8>> {
+/// Reads the last `max` bytes of an untrusted file. It follows no link and does not block on a pipe.
+pub(crate) fn read_tail(path: &Path, max: u64) -> io::Result<Vec<u8>> {
     let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits()).map_err(io::Error::other)?;
     let mut file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
-    let about = file.metadata()?;
-    if !about.is_file() {
+    let metadata = file.metadata()?;
+    if !metadata.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
-    file.seek(SeekFrom::Start(about.len().saturating_sub(most)))?;
+    file.seek(SeekFrom::Start(metadata.len().saturating_sub(max)))?;
     let mut text = Vec::new();
-    file.take(most).read_to_end(&mut text)?;
+    file.take(max).read_to_end(&mut text)?;
     Ok(text)
 }
 
@@ -114,47 +106,47 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_said_before_comes_along_once() {
+    fn legacy_files_are_copied_only_once() {
         let home = tempfile::tempdir().unwrap();
         fs::write(home.path().join("backup.json"), "stored").unwrap();
         fs::create_dir(home.path().join("exchange.part")).unwrap();
-        make(home.path()).unwrap();
-        let said = home.path().join("exchange/backup.json");
-        assert_eq!(read(&said).unwrap(), b"stored");
-        fs::remove_file(&said).unwrap();
-        make(home.path()).unwrap();
-        assert!(read(&said).is_err(), "it is over and done with");
-        fs::write(&said, "more").unwrap();
-        lead_older(home.path());
+        create(home.path()).unwrap();
+        let status = home.path().join("exchange/backup.json");
+        assert_eq!(read(&status).unwrap(), b"stored");
+        fs::remove_file(&status).unwrap();
+        create(home.path()).unwrap();
+        assert!(read(&status).is_err(), "it is over and done with");
+        fs::write(&status, "more").unwrap();
+        link_legacy_status(home.path());
         assert_eq!(fs::read(home.path().join("backup.json")).unwrap(), b"more");
     }
 
     #[test]
-    fn after_an_older_agent_only_what_is_still_waited_for_is_done() {
+    fn only_an_awaited_restore_request_survives_an_older_agent() {
         let home = tempfile::tempdir().unwrap();
-        let write = |name: &str, word: &str| fs::write(home.path().join(name), word).unwrap();
-        let wanted = || {
-            make(home.path()).unwrap();
+        let write = |name: &str, content: &str| fs::write(home.path().join(name), content).unwrap();
+        let has_request = || {
+            create(home.path()).unwrap();
             home.path().join("exchange/restore-wish.json").exists()
         };
-        make(home.path()).unwrap();
+        create(home.path()).unwrap();
         write("exchange/restore-wish.json", r#"{"id":7}"#);
-        assert!(wanted(), "no older one was there");
+        assert!(has_request(), "no older one was there");
         write("backup.json", "an older agent's");
-        write(STEP, r#"{"id":7,"over":false}"#);
-        assert!(wanted(), "it goes on");
-        write(STEP, r#"{"id":8,"over":false}"#);
-        assert!(!wanted(), "it was asked for another one");
+        write(PROGRESS_FILE, r#"{"id":7,"over":false}"#);
+        assert!(has_request(), "it goes on");
+        write(PROGRESS_FILE, r#"{"id":8,"over":false}"#);
+        assert!(!has_request(), "it was asked for another one");
     }
 
     #[test]
-    fn nobody_is_led_to_a_file_that_the_other_user_may_not_read() {
-        let folder = tempfile::tempdir().unwrap();
-        let (token, word) = (folder.path().join("token"), folder.path().join("restore.log"));
+    fn read_refuses_links_and_directories() {
+        let dir = tempfile::tempdir().unwrap();
+        let (token, link) = (dir.path().join("token"), dir.path().join("restore.log"));
         fs::write(&token, "0123456789").unwrap();
-        fs::symlink(&token, &word).unwrap();
-        assert!(read(&word).is_err());
-        assert_eq!(read_end(&token, 3).unwrap(), b"789");
-        assert!(read(folder.path()).is_err(), "it is a folder");
+        fs::symlink(&token, &link).unwrap();
+        assert!(read(&link).is_err());
+        assert_eq!(read_tail(&token, 3).unwrap(), b"789");
+        assert!(read(dir.path()).is_err(), "it is a folder");
     }
 }

@@ -1,5 +1,5 @@
-//! The file in which the agent tells the archiver where a primary that was shut down has ended. The agent may exit before the
-//! archiver could ask it.
+//! The file in which the agent gives the archiver the final position of a primary that was shut down. The agent may exit before
+//! the archiver could ask it.
 
 use std::io;
 use std::path::Path;
@@ -16,7 +16,8 @@ const FILE: &str = "final-position.json";
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FinalPosition {
     pub cluster_id: String,
-    pub life: u64,
+    #[serde(rename = "life")]
+    pub incarnation: u64,
     pub epoch: Epoch,
     pub position: Position,
     /// Everything that was acknowledged before this Unix time is in `position`.

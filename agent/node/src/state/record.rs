@@ -20,7 +20,6 @@ struct Envelope {
     record: Record,
 }
 
-/// The file of one member.
 #[derive(Clone, Debug)]
 pub struct RecordFile {
     path: PathBuf,
@@ -28,18 +27,16 @@ pub struct RecordFile {
     member: u64,
 }
 
-// === impl RecordFile ===
-
 impl RecordFile {
     pub fn new(directory: &Path, cluster: &str, member: u64) -> Self {
         Self { path: directory.join("record.json"), cluster: cluster.to_owned(), member }
     }
 
-    /// The record as it was written last; an empty one where there never was one.
+    /// The last written record, or an empty one if none was ever written.
     pub fn read(&self) -> Result<Record, String> {
         let text = match fs::read_to_string(&self.path) {
             Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound && self.mark().exists() => {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && self.marker_path().exists() => {
                 return Err(format!(
                     "{} is gone: this member's durable state is lost. If another member serves, replace this one (docs/operate/members.md, 'Replace a \
                      member'); if none does, its data may be the only copy: put the file back, or keep the data and ask for help",
@@ -72,27 +69,29 @@ impl RecordFile {
                 self.cluster
             )));
         }
-        self.set_mark();
+        self.create_marker();
         Ok(envelope.record)
     }
 
-    /// Says beside the Raft log that there is a record: who has lost it must not take part as if nothing had been promised.
-    fn mark(&self) -> PathBuf {
+    /// A marker next to the Raft log that shows that a record exists. A member that has lost its record must not participate,
+    /// because it could break its earlier promises.
+    fn marker_path(&self) -> PathBuf {
         self.path.with_file_name("raft").join("promised")
     }
 
-    /// Not before there is a log: an empty directory is a newcomer's. Should it fail, the next start does it.
-    fn set_mark(&self) {
-        let mark = self.mark();
-        if !mark.exists() && mark.with_file_name("identity.json").exists() {
-            let _next_time = fs::create(mark);
+    /// Does nothing before the Raft log exists, because an empty directory identifies a joining member. After a failure, the next
+    /// start retries.
+    fn create_marker(&self) {
+        let marker = self.marker_path();
+        if !marker.exists() && marker.with_file_name("identity.json").exists() {
+            let _best_effort = fs::create(marker);
         }
     }
 
-    /// Takes over the record that member `from` has left in this directory; any other stays as it is.
+    /// Takes over the record that member `from` left in this directory. Any other member's record is left unchanged.
     pub fn inherit(&self, from: u64) -> Result<(), String> {
         let old = Self { member: from, ..self.clone() };
-        // Its own already: the agent died after it had taken it over.
+        // The agent already took it over before it crashed.
         if self.read().is_ok() {
             return Ok(());
         }
@@ -104,7 +103,7 @@ impl RecordFile {
     pub fn write(&self, record: &Record) -> io::Result<()> {
         let envelope = Envelope { version: VERSION, cluster: self.cluster.clone(), member: self.member, record: record.clone() };
         write_private(&self.path, &serde_json::to_vec(&envelope)?)?;
-        self.set_mark();
+        self.create_marker();
         Ok(())
     }
 }
@@ -116,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_whose_promises_are_gone_does_not_begin_without_them() {
+    fn lost_record_is_an_error_once_a_raft_log_exists() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = RecordFile::new(dir.path(), "demo", 1);
         file.write(&Record { vacated: Epoch(3), ..Record::default() }).expect("written");
@@ -134,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_survives_and_another_member_is_refused() {
+    fn record_round_trips_and_is_refused_for_another_member() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = RecordFile::new(dir.path(), "demo", 1);
         assert_eq!(file.read(), Ok(Record::default()));

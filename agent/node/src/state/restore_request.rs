@@ -2,96 +2,92 @@
 
 use std::path::Path;
 
-use regent_core::backup::{RestoreOptions, RestoreWish};
+use regent_core::backup::{RestoreAction, RestoreOptions};
 use regent_sys::file::write_shared;
 use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 
 use super::exchange;
+pub use crate::compat::state_restore_request::*;
 
-pub const WANTED: &str = "restore-wish.json";
-const TOLD: &str = "restore-told.json";
-pub const SAID: &str = "restore.log";
-/// So much of what was said is shown, bytes.
-const SAID_MAX: u64 = 8 << 10;
+pub const REQUEST_FILE: &str = "restore-wish.json";
+const RESULT_FILE: &str = "restore-told.json";
+pub const OUTPUT_FILE: &str = "restore.log";
+const OUTPUT_TAIL_BYTES: u64 = 8 << 10;
 
-/// What is wanted of `regent restore`.
+/// The arguments for one run of `regent restore`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreRequest {
     /// Random.
     pub id: u64,
-    /// `None`: what was restored and is not taken in goes.
-    pub to: Option<RestoreWish>,
-    /// Out of these backups; `None`: the cluster's own.
+    /// The recovery target. `None` discards restored data that were not swapped in.
+    pub to: Option<RestoreAction>,
+    /// The backup history ID. `None` selects the cluster's own.
     #[serde(default)]
     pub founding: Option<String>,
     #[serde(default)]
     pub options: RestoreOptions,
     pub dry_run: bool,
-    /// PostgreSQL: the identity of the cluster's database.
+    /// PostgreSQL's system identifier.
     pub system_id: String,
 }
 
-/// What became of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreResult {
-    /// Of the wish.
+    /// The request's ID.
     id: u64,
-    good: bool,
+    #[serde(rename = "good")]
+    succeeded: bool,
 }
 
-// === impl RestoreRequest ===
-
 impl RestoreRequest {
-    /// Each value in one word with its option: whatever it is, it is no other option.
+    /// Uses `--option=value`, so that no value can be parsed as another option.
     pub fn args(&self) -> Vec<String> {
-        let wish = match &self.to {
-            Some(RestoreWish::At(at)) => format!("--at={at}"),
-            Some(RestoreWish::Before(transaction)) => format!("--before={transaction}"),
-            Some(RestoreWish::Latest) => "--latest".to_owned(),
-            Some(RestoreWish::Done) => "--done".to_owned(),
-            Some(RestoreWish::Undo) => "--undo".to_owned(),
-            Some(RestoreWish::Upgrade(step)) => format!("--upgrade={}", step.as_str()),
+        let target = match &self.to {
+            Some(RestoreAction::At(at)) => format!("--at={at}"),
+            Some(RestoreAction::Before(transaction)) => format!("--before={transaction}"),
+            Some(RestoreAction::Latest) => "--latest".to_owned(),
+            Some(RestoreAction::Done) => "--done".to_owned(),
+            Some(RestoreAction::Undo) => "--undo".to_owned(),
+            Some(RestoreAction::Upgrade(step)) => format!("--upgrade={}", step.as_str()),
             None => "--forget".to_owned(),
         };
-        let founding = self.founding.as_ref().map(|founding| format!("--founding={founding}"));
+        let history = self.founding.as_ref().map(|history| format!("--founding={history}"));
         let system = (!self.system_id.is_empty()).then(|| format!("--system-id={}", self.system_id));
         let backup = self.options.backup.as_ref().map(|backup| format!("--backup={backup}"));
         let flags = [(self.options.hold_events, "--hold-events"), (self.dry_run, "--dry-run")];
         let flags = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned());
-        [wish].into_iter().chain(founding).chain(backup).chain(system).chain(flags).collect()
+        [target].into_iter().chain(history).chain(backup).chain(system).chain(flags).collect()
     }
 
-    /// Asks the archive process for it. Blocks.
-    pub fn ask(&self, home: &Path) -> std::io::Result<()> {
+    /// Submits the request to the archiver. Blocks.
+    pub fn submit(&self, dir: &Path) -> std::io::Result<()> {
         // Until this one begins, the status would show the output of the last one, such as a dry run.
-        let _none = fs::remove_file(home.join(SAID));
-        write_shared(&home.join(WANTED), &serde_json::to_vec(self)?)
+        let _removed = fs::remove_file(dir.join(OUTPUT_FILE));
+        write_shared(&dir.join(REQUEST_FILE), &serde_json::to_vec(self)?)
     }
 
-    pub fn read(home: &Path) -> Option<Self> {
-        serde_json::from_slice(&exchange::read(&home.join(WANTED)).ok()?).ok()
+    pub fn read(dir: &Path) -> Option<Self> {
+        serde_json::from_slice(&exchange::read(&dir.join(REQUEST_FILE)).ok()?).ok()
     }
 }
 
-// === impl RestoreResult ===
-
 impl RestoreResult {
-    /// How wish `id` has ended, if it has. Blocks.
-    pub fn of(home: &Path, id: u64) -> Option<bool> {
-        let told: Self = serde_json::from_slice(&exchange::read(&home.join(TOLD)).ok()?).ok()?;
-        (told.id == id).then_some(told.good)
+    /// Whether request `id` succeeded, or `None` if it has not ended. Blocks.
+    pub fn outcome(dir: &Path, id: u64) -> Option<bool> {
+        let result: Self = serde_json::from_slice(&exchange::read(&dir.join(RESULT_FILE)).ok()?).ok()?;
+        (result.id == id).then_some(result.succeeded)
     }
 
-    /// The end of what the last one has said. Blocks.
-    pub fn said(home: &Path) -> String {
-        let end = exchange::read_end(&home.join(SAID), SAID_MAX).unwrap_or_default();
-        String::from_utf8_lossy(&end).trim().trim_start_matches("regent: ").replace("\nregent: ", "\n")
+    /// The tail of the last run's output. Blocks.
+    pub fn output(dir: &Path) -> String {
+        let tail = exchange::read_tail(&dir.join(OUTPUT_FILE), OUTPUT_TAIL_BYTES).unwrap_or_default();
+        String::from_utf8_lossy(&tail).trim().trim_start_matches("regent: ").replace("\nregent: ", "\n")
     }
 
-    pub fn write(id: u64, good: bool, home: &Path) {
-        let told = serde_json::to_vec(&Self { id, good }).map_err(std::io::Error::from);
-        if let Err(error) = told.and_then(|told| write_shared(&home.join(TOLD), &told)) {
+    pub fn write(id: u64, succeeded: bool, dir: &Path) {
+        let json = serde_json::to_vec(&Self { id, succeeded }).map_err(std::io::Error::from);
+        if let Err(error) = json.and_then(|json| write_shared(&dir.join(RESULT_FILE), &json)) {
             tracing::warn!(%error, "Cannot report the result of the restore");
         }
     }

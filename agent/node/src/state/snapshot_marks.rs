@@ -12,6 +12,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+pub use crate::compat::state_snapshot_marks::*;
 use anyhow::{Context as _, ensure};
 use regent_core::Position;
 use regent_sys::fs;
@@ -20,43 +21,43 @@ use serde::{Deserialize, Serialize};
 /// In the data directory, in the order in which they are written. Empty while no snapshot is taken.
 pub const FILES: [&str; 2] = [".regent-cut", "regent.cut"];
 
-/// A disk that is busy may keep the next mark waiting for so long.
-const SLACK: Duration = Duration::from_secs(10);
-/// Logs lie in the data directory or in a folder of it.
-const DEPTH: u32 = 1;
+/// How long a busy disk may delay the next marker.
+const MAX_DELAY: Duration = Duration::from_secs(10);
+/// The server's logs are in the data directory or one level below.
+const SCAN_DEPTH: u32 = 1;
 
-const TORN: &str = "the storage did not copy the volume atomically: no snapshot of this class can be trusted; choose another \
+const NOT_ATOMIC: &str = "the storage did not copy the volume atomically: no snapshot of this class can be trusted; choose another \
                     VolumeSnapshotClass, or back up to a repository";
-const LATE: &str = "the snapshot is newer than its markers: the agent restarted just then, or the storage copies file by file \
+const STALE_MARKERS: &str = "the snapshot is newer than its markers: the agent restarted just then, or the storage copies file by file \
                     instead of atomically; take another snapshot, and if that fails too, choose another VolumeSnapshotClass";
 
-/// One mark.
+/// The content of a marker file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Mark {
-    /// The snapshot's identity.
+    /// The snapshot ID.
     pub id: String,
     /// Counted from 1.
     pub count: u64,
-    /// When it was written, ms since 1970 by the primary's clock.
+    /// Unix time of the write, by the primary's clock.
     pub at_ms: u64,
     /// The cluster's name.
     pub cluster: String,
-    /// Whose history it is ([`regent_archive::founding_id`]).
+    /// The backup history ID ([`regent_archive::history_id`]).
     pub founding: String,
     /// Version of the server.
     pub version: String,
-    /// What was applied before the first mark, and lies on the disk; `None` on a primary that cannot tell.
+    /// The position that was applied and durable before the first marker. `None` if a primary cannot report it.
     pub held: Option<Position>,
 }
 
-/// Whether the data are a copy by this snapshot, with which nothing was done yet.
-pub fn is_of(data: &Path, id: &str) -> bool {
+/// Whether `data` is a still unprocessed copy from snapshot `id`.
+pub fn is_from_snapshot(data: &Path, id: &str) -> bool {
     read(&data.join(FILES[0])).is_some_and(|mark| mark.id == id)
 }
 
-/// The data are a cluster's own from now on.
-pub fn end(data: &Path) -> anyhow::Result<()> {
-    // The one that counts goes last.
+/// Removes the markers once the data belong to a cluster.
+pub fn remove(data: &Path) -> anyhow::Result<()> {
+    // The marker that identifies the copy is removed last.
     for name in FILES.iter().rev() {
         let mark = data.join(name);
         match fs::remove_file(&mark) {
@@ -73,38 +74,37 @@ fn read(path: &Path) -> Option<Mark> {
     serde_json::from_slice(&fs::read(path).ok()?).ok()
 }
 
-/// Refuses a copy of a volume that was not made at one instant, or by another snapshot than `id`. Blocks.
-pub fn judge(data: &Path, id: &str) -> anyhow::Result<Mark> {
+/// Refuses a volume copy that was not atomic, or is not from snapshot `id`. Blocks.
+pub fn verify(data: &Path, id: &str) -> anyhow::Result<Mark> {
     let paths = FILES.map(|name| data.join(name));
     let [Some(first), Some(second)] = paths.each_ref().map(|path| read(path).filter(|mark| mark.id == id)) else {
         anyhow::bail!(
-            "the volume lacks the markers of this snapshot: the storage took longer than five minutes to start it, or {TORN}"
+            "the volume lacks the markers of this snapshot: the storage took longer than five minutes to start it, or {NOT_ATOMIC}"
         );
     };
-    ensure!(first.count == second.count || first.count == second.count + 1, "{TORN}");
-    let mut marked = SystemTime::UNIX_EPOCH;
+    ensure!(first.count == second.count || first.count == second.count + 1, "{NOT_ATOMIC}");
+    let mut marked_at = SystemTime::UNIX_EPOCH;
     for path in &paths {
-        marked = marked.max(changed(path)?);
+        marked_at = marked_at.max(mtime(path)?);
     }
-    let last = newest(data, DEPTH)?;
-    ensure!(last <= marked + SLACK, "{LATE}");
+    let last = newest_mtime(data, SCAN_DEPTH)?;
+    ensure!(last <= marked_at + MAX_DELAY, "{STALE_MARKERS}");
     Ok(second)
 }
 
-fn changed(path: &Path) -> anyhow::Result<SystemTime> {
-    fs::metadata(path).and_then(|about| about.modified()).with_context(|| format!("cannot inspect {}", path.display()))
+fn mtime(path: &Path) -> anyhow::Result<SystemTime> {
+    fs::metadata(path).and_then(|meta| meta.modified()).with_context(|| format!("cannot inspect {}", path.display()))
 }
 
-/// When the file that was written last was.
-fn newest(folder: &Path, depth: u32) -> anyhow::Result<SystemTime> {
+fn newest_mtime(dir: &Path, depth: u32) -> anyhow::Result<SystemTime> {
     let mut last = SystemTime::UNIX_EPOCH;
-    for entry in fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))? {
+    for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
         let entry = entry?;
         let kind = entry.file_type()?;
         if kind.is_file() {
-            last = last.max(changed(&entry.path())?);
+            last = last.max(mtime(&entry.path())?);
         } else if kind.is_dir() && depth > 0 {
-            last = last.max(newest(&entry.path(), depth - 1)?);
+            last = last.max(newest_mtime(&entry.path(), depth - 1)?);
         }
     }
     Ok(last)
@@ -114,8 +114,8 @@ fn newest(folder: &Path, depth: u32) -> anyhow::Result<SystemTime> {
 mod tests {
     use super::*;
 
-    /// Judges a volume whose marks have these counts, and whose server wrote its log so long after them, s.
-    fn judged(counts: [u64; 2], later: u64) -> anyhow::Result<Mark> {
+    /// Verifies a volume whose markers have `counts`, and whose WAL was written `delay_s` after them.
+    fn verify_volume(counts: [u64; 2], delay_s: u64) -> anyhow::Result<Mark> {
         let dir = tempfile::tempdir().expect("a directory");
         let data = dir.path();
         for (name, count) in FILES.into_iter().zip(counts) {
@@ -132,29 +132,29 @@ mod tests {
         }
         fs::create_dir(data.join("pg_wal")).expect("made");
         let log = fs::File::create(data.join("pg_wal/1")).expect("made");
-        log.set_modified(SystemTime::now() + Duration::from_secs(later)).expect("dated");
-        assert!(is_of(data, "a") && !is_of(data, "b"));
-        assert!(judge(data, "b").is_err(), "another snapshot's");
-        let judged = judge(data, "a");
-        end(data).expect("ended");
-        assert!(!is_of(data, "a"));
-        judged
+        log.set_modified(SystemTime::now() + Duration::from_secs(delay_s)).expect("dated");
+        assert!(is_from_snapshot(data, "a") && !is_from_snapshot(data, "b"));
+        assert!(verify(data, "b").is_err(), "another snapshot's");
+        let result = verify(data, "a");
+        remove(data).expect("ended");
+        assert!(!is_from_snapshot(data, "a"));
+        result
     }
 
     #[test]
-    fn only_a_copy_of_one_instant_is_taken() {
-        for (counts, later, good) in
+    fn only_an_atomic_copy_is_accepted() {
+        for (counts, delay_s, is_valid) in
             [([7, 7], 0, true), ([8, 7], 0, true), ([7, 8], 0, false), ([9, 7], 0, false), ([7, 7], 60, false)]
         {
-            assert_eq!(judged(counts, later).is_ok(), good, "{counts:?} {later}");
+            assert_eq!(verify_volume(counts, delay_s).is_ok(), is_valid, "{counts:?} {delay_s}");
         }
     }
 
     #[test]
-    fn a_volume_without_marks_is_none_of_a_snapshot() {
+    fn volume_without_markers_is_not_a_snapshot() {
         let dir = tempfile::tempdir().expect("a directory");
         fs::write(dir.path().join(FILES[0]), "").expect("written");
-        assert!(!is_of(dir.path(), ""));
-        assert!(judge(dir.path(), "a").is_err());
+        assert!(!is_from_snapshot(dir.path(), ""));
+        assert!(verify(dir.path(), "a").is_err());
     }
 }

@@ -1,7 +1,7 @@
 //! The proxy's own commands in a client's session.
 //!
 //! The client's settings apply to them. A query therefore has a `LIMIT`, which overrides `sql_select_limit`, and casts text to
-//! binary, which escapes `character_set_results`.
+//! binary, which bypasses `character_set_results`.
 
 use mysql_common::constants::{ColumnFlags, ColumnType, MAX_PAYLOAD_LEN, StatusFlags};
 use mysql_common::io::ParseBuf;
@@ -41,18 +41,18 @@ impl<'a> Connection<'a> {
     }
 
     /// The last value of a query's last row.
-    pub(super) async fn number(&mut self, sql: &str) -> Result<Option<u64>> {
+    pub(super) async fn query_number(&mut self, sql: &str) -> Result<Option<u64>> {
         let value = self.query(sql).await?.rows.pop().and_then(|mut row| row.pop()).flatten();
         Ok(value.and_then(|value| String::from_utf8(value).ok()?.parse().ok()))
     }
 
     pub(super) async fn command(&mut self, request: &[u8]) -> Result<Response> {
-        let (mut packets, mut reply) = (Packets::new(self.server), Reply::to(request, self.deprecate_eof));
+        let (mut packets, mut reply) = (Packets::new(self.server), Reply::for_request(request, self.deprecate_eof));
         packets.write(request);
-        let (mut response, mut room) = (Response::default(), STATE_MAX);
+        let (mut response, mut bytes_left) = (Response::default(), STATE_MAX);
         while !reply.is_complete() {
             let payload = packets.read_up_to(MAX_PAYLOAD_LEN).await?;
-            room = room.checked_sub(wire::HEADER + payload.len()).ok_or(Cause::UnknownState)?;
+            bytes_left = bytes_left.checked_sub(wire::HEADER + payload.len()).ok_or(Cause::UnknownState)?;
             wire::check(&payload)?;
             match reply.step(&payload, payload.len()).ok_or(Cause::Protocol)? {
                 Packet::Column => response.columns.push(parse_column(&payload)?),

@@ -8,7 +8,7 @@ use super::kill::FIRST_ID;
 use super::lexer::{Lexer, Token};
 use super::programs::Names;
 
-/// A statement is recognized by this many tokens.
+/// At most this many tokens of a statement are kept to recognize it.
 const TOKENS_MAX: usize = 1024;
 /// Statements that are searched only for function calls.
 const ORDINARY: &[&str] = &["select", "insert", "update", "delete", "replace", "with"];
@@ -47,7 +47,7 @@ pub(super) enum Effect {
     Prepare {
         name: Name,
         is_repeatable: bool,
-        inner: Box<Inner>,
+        inner: Box<DynamicSql>,
     },
     Execute(Name),
     Deallocate(Name),
@@ -57,9 +57,9 @@ pub(super) enum Effect {
     },
 }
 
-/// What a statement in a string can reach.
+/// What a statement in a string literal (`PREPARE`, `EXECUTE IMMEDIATE`) refers to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Inner {
+pub(super) struct DynamicSql {
     pub(super) names: Names,
     pub(super) reads: u16,
     pub(super) has_time_literal: bool,
@@ -72,7 +72,7 @@ pub(super) struct Effects {
     pub(super) statements: usize,
     /// The request has a stored program's body, whose statements may not run.
     pub(super) is_compound: bool,
-    /// The results of earlier statements that it asks for, and those that it certainly replaces.
+    /// Bit masks of the earlier results (such as `ROW_COUNT()`) that the request reads, and that it certainly overwrites.
     pub(super) reads: u16,
     pub(super) writes: u16,
     pub(super) counts_rows: bool,
@@ -122,7 +122,7 @@ impl Effects {
         self
     }
 
-    pub(super) fn include(&mut self, inner: &Inner) {
+    pub(super) fn include(&mut self, inner: &DynamicSql) {
         self.names.extend(&inner.names);
         self.reads |= inner.reads;
     }
@@ -143,15 +143,15 @@ impl Effects {
     }
 
     /// The statement in a string literal, and whether it leaves the session as it is.
-    fn inner(&self, tokens: &[Token<'_>]) -> (Inner, bool) {
+    fn scan_dynamic(&self, tokens: &[Token<'_>]) -> (DynamicSql, bool) {
         let text = match tokens {
             [literal @ Token::Quoted(b'\'' | b'"', _), rest @ ..] if rest.first().is_none_or(|next| next.is("using")) => {
                 literal.name()
             }
             _ => None,
         };
-        // The server refuses a third level.
-        let Some(text) = text.filter(|_| !self.is_inner) else { return (Inner::unknown(), false) };
+        // The server refuses dynamic SQL inside dynamic SQL.
+        let Some(text) = text.filter(|_| !self.is_inner) else { return (DynamicSql::unknown(), false) };
         let mut inner = Self { is_inner: true, ..Self::default() }.scan(Lexer::new(&text, true));
         // Whether a backslash escapes depends on `sql_mode` and the character set.
         if text.contains(&b'\\') {
@@ -159,11 +159,11 @@ impl Effects {
         }
         let is_repeatable = inner.list.is_empty() && inner.reads == 0;
         inner.names.is_dynamic |= !inner.list.is_empty();
-        (Inner { names: inner.names, reads: inner.reads, has_time_literal: inner.has_time_literal }, is_repeatable)
+        (DynamicSql { names: inner.names, reads: inner.reads, has_time_literal: inner.has_time_literal }, is_repeatable)
     }
 
-    fn read(&mut self, what: u16) {
-        self.reads |= what & !self.writes;
+    fn note_read(&mut self, results: u16) {
+        self.reads |= results & !self.writes;
     }
 
     fn note_pair(&mut self, first: Token<'_>, second: Token<'_>) {
@@ -173,14 +173,14 @@ impl Effects {
             (_, Token::Symbol(b'(')) if first.is("get_lock") => self.list.push(Effect::GetLock),
             (_, Token::Symbol(b'(')) if first.is("release_lock") => self.list.push(Effect::ReleaseLock),
             (_, Token::Symbol(b'(')) if first.is("release_all_locks") => self.list.push(Effect::ReleaseAllLocks),
-            (_, Token::Symbol(b'(')) if first.is("row_count") => self.read(ROW_COUNT),
-            (_, Token::Symbol(b'(')) if first.is("found_rows") => self.read(FOUND_ROWS),
-            (_, Token::Symbol(b'(')) if first.is("lastval") => self.read(SEQUENCE_VALUE),
+            (_, Token::Symbol(b'(')) if first.is("row_count") => self.note_read(ROW_COUNT),
+            (_, Token::Symbol(b'(')) if first.is("found_rows") => self.note_read(FOUND_ROWS),
+            (_, Token::Symbol(b'(')) if first.is("lastval") => self.note_read(SEQUENCE_VALUE),
             (_, Token::Symbol(_) | Token::Quoted(..)) => {}
-            (Token::Symbol(b'@' | b'.'), _) if second.is_any(&["warning_count", "error_count"]) => self.read(WARNINGS),
-            _ if second.is("currval") || (first.is("previous") && second.is("value")) => self.read(SEQUENCE_VALUE),
-            _ if second.is("diagnostics") && first.is_any(&["get", "current"]) => self.read(ROW_COUNT | WARNINGS),
-            _ if first.is("show") && second.is_any(&["warnings", "errors", "count"]) => self.read(WARNINGS),
+            (Token::Symbol(b'@' | b'.'), _) if second.is_any(&["warning_count", "error_count"]) => self.note_read(WARNINGS),
+            _ if second.is("currval") || (first.is("previous") && second.is("value")) => self.note_read(SEQUENCE_VALUE),
+            _ if second.is("diagnostics") && first.is_any(&["get", "current"]) => self.note_read(ROW_COUNT | WARNINGS),
+            _ if first.is("show") && second.is_any(&["warnings", "errors", "count"]) => self.note_read(WARNINGS),
             _ => self.counts_rows |= second.is("sql_calc_found_rows"),
         }
     }
@@ -210,7 +210,7 @@ impl Effects {
             b"prepare" => {
                 let name = rest.name()?.to_ascii_lowercase();
                 rest.eat("from");
-                let (inner, is_repeatable) = self.inner(rest.0);
+                let (inner, is_repeatable) = self.scan_dynamic(rest.0);
                 self.list.push(Effect::Prepare { name, is_repeatable, inner: Box::new(inner) });
             }
             b"drop" | b"deallocate" if rest.eat("prepare") => list.push(Effect::Deallocate(rest.name()?.to_ascii_lowercase())),
@@ -220,7 +220,7 @@ impl Effects {
                     rest.0.split(|token| *token == Token::Symbol(b',')).filter_map(|name| Rest(name).table()).map(Release),
                 );
             }
-            b"execute" if rest.eat("immediate") => self.include(&self.inner(rest.0).0),
+            b"execute" if rest.eat("immediate") => self.include(&self.scan_dynamic(rest.0).0),
             b"execute" => list.push(Effect::Execute(rest.name()?.to_ascii_lowercase())),
             b"kill" => self.note_kill(rest)?,
             b"begin" => self.is_compound |= !rest.0.is_empty() && !rest.eat("work"),
@@ -250,7 +250,7 @@ impl Effects {
         let [Token::Word(id)] = rest.0 else { return None };
         let id = str::from_utf8(id).ok()?.parse().ok()?;
         // A server's own ID comes from an earlier result, and names another session on the next server.
-        self.read(if id < FIRST_ID { ROW_COUNT } else { 0 });
+        self.note_read(if id < FIRST_ID { ROW_COUNT } else { 0 });
         self.list.push(Effect::Kill { query_only, id });
         Some(())
     }
@@ -288,7 +288,7 @@ impl Effects {
     }
 }
 
-impl Inner {
+impl DynamicSql {
     pub(super) fn unknown() -> Self {
         let mut inner = Self::default();
         inner.names.is_dynamic = true;

@@ -1,4 +1,4 @@
-//! The server's greeting and the client's response. Both pass without the capabilities that the tracker cannot follow.
+//! The server's greeting and the client's response. Both are relayed without the capabilities that the tracker cannot follow.
 
 use bytes::BufMut as _;
 use mysql_common::constants::{CapabilityFlags as Flags, MariadbCapabilities};
@@ -20,7 +20,7 @@ const UNSUPPORTED: Flags = Flags::CLIENT_COMPRESS
 const SUPPORTED_ON_MARIADB: MariadbCapabilities =
     MariadbCapabilities::MARIADB_CLIENT_STMT_BULK_OPERATIONS.union(MariadbCapabilities::MARIADB_CLIENT_EXTENDED_METADATA);
 /// The size of the fixed part of a response. Sent alone, that part asks for TLS.
-pub(super) const SSL_REQUEST: usize = 32;
+pub(super) const SSL_REQUEST_LEN: usize = 32;
 pub(super) const NATIVE_PASSWORD: &[u8] = b"mysql_native_password";
 
 pub(super) struct Greeting(HandshakePacket<'static>);
@@ -81,7 +81,7 @@ impl Greeting {
     }
 
     /// Drivers choose their SQL by the version that they saw at login.
-    pub(super) fn is_same_series(&self, other: &Self) -> bool {
+    pub(super) fn is_same_major(&self, other: &Self) -> bool {
         let [own, other] = [self, other].map(|greeting| greeting.0.server_version_str());
         let [own, other] = [&own, &other].map(|version| version.trim_start_matches("5.5.5-").split('.').take(2));
         own.eq(other)
@@ -125,7 +125,7 @@ impl HandshakeResponse {
     }
 
     /// Fails if the client claims TLS that it has not started.
-    pub(super) fn on_connection(mut self, is_tls: bool) -> Result<Self, Cause> {
+    pub(super) fn with_tls(mut self, is_tls: bool) -> Result<Self, Cause> {
         if self.flags.contains(Flags::CLIENT_SSL) && !is_tls {
             return Err(Cause::Protocol);
         }

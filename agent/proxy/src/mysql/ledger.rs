@@ -7,7 +7,7 @@ use regent_proxyapi::programs::{
     WARNINGS,
 };
 
-use super::effects::{Effect, Effects, Inner, Resource};
+use super::effects::{DynamicSql, Effect, Effects, Resource};
 use super::programs::{History, Programs};
 use super::statements::{Context, Source, Statements};
 use crate::error::Cause;
@@ -39,7 +39,7 @@ pub(super) struct Ledger {
     counted: BTreeMap<&'static str, u64>,
     /// The variables that the session has set.
     pub(super) assigned: BTreeSet<Vec<u8>>,
-    /// Lasts until the connection is reset.
+    /// Why the session cannot move. It stays set until the connection is reset.
     pub(super) unmovable: Option<Cause>,
     /// The last statement was `SET TRANSACTION`.
     pub(super) transaction_follows: bool,
@@ -47,7 +47,7 @@ pub(super) struct Ledger {
     lost: u16,
     has_warnings: bool,
     reads_results: bool,
-    /// As of the last drain.
+    /// The stored programs as of the last drain.
     pub(super) programs: Programs,
     history: History,
     /// No `SET TRANSACTION` of this request or an earlier one is pending.
@@ -72,15 +72,16 @@ impl Ledger {
             .collect()
     }
 
+    /// Why the session cannot move to another server now.
     pub(super) fn obstacle(&self) -> Option<Cause> {
-        let held = self.resources.first().map(|resource| match resource {
+        let resource_cause = self.resources.first().map(|resource| match resource {
             Resource::TableLocks | Resource::BackupLock(_) => Cause::Lock,
             Resource::TemporaryTable(..) => Cause::TemporaryTable,
             Resource::Handler(_) => Cause::Cursor,
             Resource::Variable(_) | Resource::NextTransaction => Cause::Setting,
         });
         let lock = (self.user_locks > 0).then_some(Cause::Lock);
-        self.unmovable.or(lock).or(held).or_else(|| self.statements.obstacle(&self.context))
+        self.unmovable.or(lock).or(resource_cause).or_else(|| self.statements.obstacle(&self.context))
     }
 
     pub(super) fn expects_follow_up(&self) -> bool {
@@ -89,16 +90,16 @@ impl Ledger {
 
     /// Fails if a stored program may have left state that the server does not show.
     pub(super) fn check_programs(&self) -> Result<(), Cause> {
-        let changed_under = |effect, matters: fn(&&Source) -> bool| {
-            let sources = self.statements.sources().filter_map(|(_, source)| source).filter(matters);
+        let changed_since_prepare = |effect, is_affected: fn(&&Source) -> bool| {
+            let sources = self.statements.sources().filter_map(|(_, source)| source).filter(is_affected);
             sources.map(|source| source.context.requests).min().is_some_and(|oldest| self.may_have(effect, oldest))
         };
         if self.may_have(KEEPS_STATE, 0) {
             Err(Cause::UnknownState)
         } else if self.may_have(SETS_TRANSACTION, self.last_transaction) {
             Err(Cause::Setting)
-        } else if changed_under(SETS_PREPARE_VARIABLE, |_| true)
-            || changed_under(SETS_TIME_ZONE, |source| source.has_time_literal)
+        } else if changed_since_prepare(SETS_PREPARE_VARIABLE, |_| true)
+            || changed_since_prepare(SETS_TIME_ZONE, |source| source.has_time_literal)
         {
             Err(Cause::PreparedStatement)
         } else {
@@ -107,12 +108,12 @@ impl Ledger {
     }
 
     fn may_have(&self, effect: u16, after_request: u64) -> bool {
-        self.programs.effects(&self.history.after(after_request)) & effect != 0
+        self.programs.effects(&self.history.names_after(after_request)) & effect != 0
     }
 
     /// Adds what the request runs by `EXECUTE`.
     pub(super) fn resolve(&self, effects: &mut Effects) {
-        let (list, unknown) = (std::mem::take(&mut effects.list), Inner::unknown());
+        let (list, unknown) = (std::mem::take(&mut effects.list), DynamicSql::unknown());
         let mut prepared = BTreeMap::new();
         for effect in &list {
             match effect {
@@ -132,19 +133,19 @@ impl Ledger {
         if is_safe { Ok(()) } else { Err(Cause::PreviousResult) }
     }
 
-    /// The proxy runs its own statements in the session.
+    /// Call it when the proxy runs its own statements in the session, which overwrite the previous results.
     pub(super) fn lose_previous_result(&mut self, has_warnings: bool) {
         self.lost |= ROW_COUNT | FOUND_ROWS | if has_warnings || self.has_warnings { WARNINGS } else { 0 };
     }
 
     /// The session continues on a connection with fresh counters.
-    pub(super) fn moved(&mut self) {
+    pub(super) fn on_moved(&mut self) {
         self.counted = [(PREPARES, self.statements.named_count() as u64)].into();
         // No statement clears this, because the proxy cannot tell which sequences it advances.
         self.lost |= if self.is_mariadb && self.may_have(USES_SEQUENCE, 0) { SEQUENCE_VALUE } else { 0 };
     }
 
-    pub(super) fn transaction_began(&mut self) {
+    pub(super) fn on_transaction_start(&mut self) {
         self.resources.remove(&Resource::NextTransaction);
         self.last_transaction = self.context.requests;
     }
@@ -160,18 +161,16 @@ impl Ledger {
                 // The server is asked for these, which covers the statements that did run.
                 (Effect::Count(_) | Effect::Acquire(Resource::TemporaryTable(..)), _) if effects.is_compound => {}
                 (Effect::Use(_), _) if effects.is_compound => self.context.database = None,
-                (effect @ (Effect::Context(..) | Effect::Acquire(_)), _) if effects.is_compound => {
-                    self.may_have_succeeded(effect)
-                }
+                (effect @ (Effect::Context(..) | Effect::Acquire(_)), _) if effects.is_compound => self.apply_uncertain(effect),
                 _ if effects.is_compound => {}
                 (Effect::GetLock | Effect::ReleaseLock, None) if is_single && outcome.returned_zero => {}
-                (effect, None) => self.succeeded(effect, request.filter(|_| is_single)),
+                (effect, None) => self.apply_effect(effect, request.filter(|_| is_single)),
                 (effect @ Effect::Count(_), Some(code)) if is_single && EXECUTION_ERRORS.contains(&code) => {
-                    self.succeeded(effect, None)
+                    self.apply_effect(effect, None)
                 }
                 (Effect::Prepare { name, .. }, Some(_)) if is_single => self.statements.deallocate(&name),
                 (_, Some(_)) if is_single => {}
-                (effect, Some(_)) => self.may_have_succeeded(effect),
+                (effect, Some(_)) => self.apply_uncertain(effect),
             }
         }
     }
@@ -190,16 +189,16 @@ impl Ledger {
         }
     }
 
-    fn may_have_succeeded(&mut self, effect: Effect) {
+    fn apply_uncertain(&mut self, effect: Effect) {
         match effect {
             Effect::Release(_) | Effect::ReleaseLock | Effect::ReleaseAllLocks | Effect::Count(_) | Effect::Deallocate(_) => {}
             Effect::Use(_) => self.context.database = None,
-            Effect::Context(name, _) => self.succeeded(Effect::Context(name, None), None),
-            effect => self.succeeded(effect, None),
+            Effect::Context(name, _) => self.apply_effect(Effect::Context(name, None), None),
+            effect => self.apply_effect(effect, None),
         }
     }
 
-    fn succeeded(&mut self, effect: Effect, request: Option<&[u8]>) {
+    fn apply_effect(&mut self, effect: Effect, request: Option<&[u8]>) {
         match effect {
             Effect::Acquire(resource) => match self.qualify(resource) {
                 Some(resource) if self.resources.len() < ENTRIES_MAX => drop(self.resources.insert(resource)),
@@ -249,7 +248,7 @@ mod tests {
     use super::*;
 
     /// Runs requests that are separated by `|`. One that starts with `!` fails.
-    fn after(script: &str) -> Ledger {
+    fn run_script(script: &str) -> Ledger {
         let mut ledger = Ledger::new(false, Some(b"app".to_vec()));
         for request in script.split('|') {
             let sql = request.trim_start_matches('!').as_bytes();
@@ -260,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn state_that_remains_is_an_obstacle() {
+    fn remaining_session_state_blocks_a_move() {
         for (script, cause) in [
             ("DO get_lock /**/ ('a', 0)", Cause::Lock),
             ("SELECT 'it''s \\''; /*!40000 LOCK TABLES t READ */", Cause::Lock),
@@ -277,12 +276,12 @@ mod tests {
             ("INSERT INTO t VALUES (1); PREPARE s FROM 'DO 1'", Cause::PreparedStatement),
             ("PREPARE s FROM 'DO 1'|SET sql_mode = 'ANSI'", Cause::PreparedStatement),
         ] {
-            assert_eq!(after(script).obstacle(), Some(cause), "{script}");
+            assert_eq!(run_script(script).obstacle(), Some(cause), "{script}");
         }
     }
 
     #[test]
-    fn state_that_is_gone_is_none() {
+    fn released_session_state_does_not_block_a_move() {
         for script in [
             "SELECT GET_LOCK('a', 0)|SELECT RELEASE_LOCK('a')",
             "SELECT 'GET_LOCK(', `;LOCK TABLES` -- ; LOCK TABLES t READ",
@@ -293,13 +292,13 @@ mod tests {
             "SET NAMES latin1|PREPARE s FROM 'DO 1'|SET NAMES latin1",
             "PREPARE s FROM @text|DEALLOCATE PREPARE S",
         ] {
-            assert_eq!(after(script).obstacle(), None, "{script}");
+            assert_eq!(run_script(script).obstacle(), None, "{script}");
         }
     }
 
     #[test]
     fn a_result_that_the_proxy_has_overwritten_is_not_served() {
-        let mut ledger = after("UPDATE t SET a = 1");
+        let mut ledger = run_script("UPDATE t SET a = 1");
         ledger.lose_previous_result(false);
         ledger.programs = Programs::Listed(Default::default());
         let is_served = |sql: &str| ledger.check(&Effects::of(sql.as_bytes(), true)).is_ok();

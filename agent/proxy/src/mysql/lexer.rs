@@ -45,8 +45,8 @@ impl<'a> Lexer<'a> {
         taken
     }
 
-    fn advance_while(&mut self, belongs: impl Fn(u8) -> bool) -> &'a [u8] {
-        self.advance(self.rest.iter().take_while(|byte| belongs(**byte)).count())
+    fn advance_while(&mut self, accepts: impl Fn(u8) -> bool) -> &'a [u8] {
+        self.advance(self.rest.iter().take_while(|byte| accepts(**byte)).count())
     }
 
     fn quoted(&mut self, quote: u8) -> Token<'a> {

@@ -6,7 +6,7 @@ use mysql_common::io::ParseBuf;
 use regent_proxyapi::{Method, Proof};
 use socket2::SockRef;
 
-use super::handshake::{HandshakeResponse, NATIVE_PASSWORD, SSL_REQUEST};
+use super::handshake::{HandshakeResponse, NATIVE_PASSWORD, SSL_REQUEST_LEN};
 use super::wire::{self, EOF as AUTH_SWITCH, FAST_AUTH_OK, OK, Packets};
 use crate::agents::Secret;
 use crate::error::{Cause, Error, Result};
@@ -41,13 +41,13 @@ impl Credential {
 
 pub(super) async fn read_handshake(shared: &Shared, client: &mut Packets<'_>) -> Result<HandshakeResponse> {
     let mut payload = client.read_unbuffered().await?;
-    if payload.len() == SSL_REQUEST {
+    if payload.len() == SSL_REQUEST_LEN {
         // A driver that leaves Nagle's algorithm on waits for this acknowledgement before it starts TLS.
-        let _only_slower = client.peer.plain_socket().map(|socket| SockRef::from(socket).set_tcp_quickack(true));
+        let _best_effort = client.peer.plain_socket().map(|socket| SockRef::from(socket).set_tcp_quickack(true));
         shared.identity().await.accept(client.peer).await?;
         payload = client.read().await?;
     }
-    Ok(HandshakeResponse::parse(&payload).ok_or(Cause::Protocol)?.on_connection(client.peer.is_tls())?)
+    Ok(HandshakeResponse::parse(&payload).ok_or(Cause::Protocol)?.with_tls(client.peer.is_tls())?)
 }
 
 pub(super) async fn send_handshake(
@@ -58,7 +58,7 @@ pub(super) async fn send_handshake(
 ) -> Result<()> {
     let payload = handshake.encode();
     if use_tls {
-        server.write(&payload[..SSL_REQUEST]);
+        server.write(&payload[..SSL_REQUEST_LEN]);
         tls::connect(server.peer, &target.trust).await?;
     }
     server.write(&payload);
@@ -83,16 +83,16 @@ pub(super) async fn authenticate_client(
             // The next server's cache may lack the account, so the proxy asks for the password anyway.
             FAST_AUTH_OK if is_tls => {
                 let is_accepted = |password: &Secret| scramble_sha256(&nonce, password).is_some_and(|own| own == response[..]);
-                password = Some(without_nul(&ask(client, FULL_AUTH).await?).into()).filter(is_accepted);
+                password = Some(without_nul(&round_trip(client, FULL_AUTH).await?).into()).filter(is_accepted);
             }
             FAST_AUTH_OK => client.write(&request),
             _ => {
-                let answer = ask(client, &request).await?;
-                server.write(&answer);
+                let reply = round_trip(client, &request).await?;
+                server.write(&reply);
                 if let [AUTH_SWITCH, switch @ ..] = &request[..] {
-                    ((handshake.plugin, nonce), response) = (parse_switch(switch), answer);
+                    ((handshake.plugin, nonce), response) = (parse_switch(switch), reply);
                 } else if request == FULL_AUTH && is_tls {
-                    password = Some(without_nul(&answer).into());
+                    password = Some(without_nul(&reply).into());
                 }
             }
         }
@@ -133,7 +133,7 @@ async fn recover_key(shared: &Shared, user: &str, proof: Proof) -> Option<Creden
     Some(Credential::Key(method, recovered.ok()??.0))
 }
 
-async fn ask(client: &mut Packets<'_>, request: &[u8]) -> Result<Secret> {
+async fn round_trip(client: &mut Packets<'_>, request: &[u8]) -> Result<Secret> {
     client.write(request);
     Ok(client.read().await?.into())
 }
@@ -167,16 +167,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_recovered_key_answers_like_the_password() {
+    fn recovered_key_gives_the_same_response_as_the_password() {
         let native = Verifier::parse("*2470C0C06DEE42FD1618BB99005ADCA2EC9D1E19").unwrap();
         for (plugin, verifier) in [(NATIVE_PASSWORD, native), (CACHING_SHA2, Verifier::caching_sha2(b"password"))] {
             let method = method_of(plugin).unwrap();
-            let answer =
+            let respond =
                 |password: &str, nonce| Credential::Password(Secret::new(password.into())).respond(plugin, &[nonce; 20]).unwrap();
             let recover = |password| {
-                verifier.recover_key(&Proof { method, challenge: vec![1; 20], response: answer(password, 1).to_vec() })
+                verifier.recover_key(&Proof { method, challenge: vec![1; 20], response: respond(password, 1).to_vec() })
             };
-            assert_eq!(method.respond(&recover("password").unwrap(), &[2; 20]), *answer("password", 2));
+            assert_eq!(method.respond(&recover("password").unwrap(), &[2; 20]), *respond("password", 2));
             assert_eq!([recover("wrong"), recover("")], [None, None]);
         }
     }

@@ -10,15 +10,15 @@ use tokio::sync::OnceCell;
 use crate::agents::Unsupported;
 use crate::shared::Shared;
 
-/// For one request, and for a session's history.
+/// Maximum number of names tracked for one request, and for a session's history.
 const NAMES_MAX: usize = 2048;
 
 #[derive(Clone, Default)]
 pub(super) enum Programs {
     Listed(Arc<StoredPrograms>),
-    /// The agents are of a release that cannot list them. Every procedure counts as dynamic SQL.
+    /// The agents are too old to list stored programs. Every procedure counts as dynamic SQL.
     Unsupported,
-    /// Any name may do anything.
+    /// The lookup failed or has not run, so any name may have any effect.
     #[default]
     Unknown,
 }
@@ -31,9 +31,9 @@ pub(super) struct Lookup(Arc<OnceCell<Programs>>);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Names {
     keys: Vec<NameKey>,
-    /// It may name any other object, except a procedure.
+    /// `keys` is incomplete: the request may name any other object, except a procedure.
     pub(super) is_incomplete: bool,
-    /// It runs SQL that the proxy has not seen.
+    /// The request runs SQL that the proxy has not seen.
     pub(super) is_dynamic: bool,
 }
 
@@ -46,21 +46,21 @@ pub(super) struct History {
 }
 
 impl Lookup {
-    /// It runs beside the drain, which a large catalog would use up.
-    pub(super) fn start(shared: &Arc<Shared>, occasion: u64) -> Self {
-        let lookup = Self(shared.mysql.stored_programs.entry(occasion, "", &[]));
-        let (early, shared) = (lookup.clone(), Arc::clone(shared));
-        tokio::spawn(async move { early.result(&shared).await });
+    /// Runs the lookup in the background, because reading a large catalog would exhaust the drain's time budget.
+    pub(super) fn start(shared: &Arc<Shared>, round: u64) -> Self {
+        let lookup = Self(shared.mysql.stored_programs.entry(round, "", &[]));
+        let (background, shared) = (lookup.clone(), Arc::clone(shared));
+        tokio::spawn(async move { background.result(&shared).await });
         lookup
     }
 
     pub(super) async fn result(&self, shared: &Shared) -> Programs {
-        self.0.get_or_init(|| Programs::ask_agents(shared)).await.clone()
+        self.0.get_or_init(|| Programs::fetch(shared)).await.clone()
     }
 }
 
 impl Programs {
-    async fn ask_agents(shared: &Shared) -> Self {
+    async fn fetch(shared: &Shared) -> Self {
         let (route, request) = (shared.route(), serde_json::Map::new());
         match shared.agents.call_any(&route, STORED_PROGRAMS, &request, STORED_PROGRAMS_TIMEOUT).await {
             Ok(listed) => Self::Listed(Arc::new(listed)),
@@ -76,16 +76,16 @@ impl Programs {
     }
 
     pub(super) fn effects(&self, names: &Names) -> u16 {
-        let own = if names.is_dynamic { DYNAMIC } else { 0 };
+        let direct = if names.is_dynamic { DYNAMIC } else { 0 };
         match self {
-            Self::Listed(listed) if names.is_dynamic => own | listed.effects_of_any(|_| true),
+            Self::Listed(listed) if names.is_dynamic => direct | listed.effects_of_any(|_| true),
             Self::Listed(listed) => {
                 let unseen = if names.is_incomplete { listed.effects_of_any(|key| !key.is_procedure()) } else { 0 };
                 names.keys.iter().fold(unseen, |all, key| all | listed.effects_of(*key))
             }
             Self::Unsupported if names.keys.iter().any(|key| key.is_procedure()) => DYNAMIC | USES_SEQUENCE,
-            Self::Unsupported => own | USES_SEQUENCE,
-            Self::Unknown if names.keys.is_empty() => own,
+            Self::Unsupported => direct | USES_SEQUENCE,
+            Self::Unknown if names.keys.is_empty() => direct,
             Self::Unknown => u16::MAX,
         }
     }
@@ -129,7 +129,7 @@ impl History {
         }
     }
 
-    pub(super) fn after(&self, request: u64) -> Names {
+    pub(super) fn names_after(&self, request: u64) -> Names {
         Names {
             keys: self.last_use.iter().filter(|(_, last)| **last > request).map(|(key, _)| *key).collect(),
             is_incomplete: self.last_incomplete > request,

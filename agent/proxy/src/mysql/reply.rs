@@ -7,7 +7,7 @@ use mysql_common::packets::StmtPacket;
 use super::wire::{EOF, ERR, FAST_AUTH_OK, OK, command};
 
 /// [`Reply::step`] needs at most this much of a packet.
-pub(super) const PEEK: usize = 32;
+pub(super) const PEEK_LEN: usize = 32;
 const LOCAL_INFILE: u8 = 0xfb;
 const CLASSIC_EOF_LENGTH: usize = 5;
 
@@ -69,7 +69,7 @@ impl Status {
 
 impl Reply {
     /// The reply to a request that starts with `head`.
-    pub(super) fn to(head: &[u8], deprecate_eof: bool) -> Self {
+    pub(super) fn for_request(head: &[u8], deprecate_eof: bool) -> Self {
         let expect = match head.first().copied() {
             Some(command::COM_STMT_CLOSE | command::COM_STMT_SEND_LONG_DATA) => Expect::Nothing,
             Some(command::COM_STMT_PREPARE) => Expect::Prepared,
@@ -87,7 +87,7 @@ impl Reply {
         self.expect == Expect::Nothing
     }
 
-    /// Takes the next packet, of `length` bytes. `None` if it cannot come here.
+    /// Classifies the next packet, of `length` bytes. Returns `None` if it is invalid in the current state.
     pub(super) fn step(&mut self, head: &[u8], length: usize) -> Option<Packet> {
         let packet;
         (self.expect, packet) = match (self.expect, head) {
@@ -110,9 +110,9 @@ impl Reply {
             (Expect::Prepared, _) => {
                 let statement: StmtPacket = ParseBuf(head).parse(()).ok()?;
                 let packets = |count: u16| u32::from(count) + u32::from(count > 0 && !self.deprecate_eof);
-                (any(packets(statement.num_params()) + packets(statement.num_columns())), Packet::Prepared(statement))
+                (expect_any(packets(statement.num_params()) + packets(statement.num_columns())), Packet::Prepared(statement))
             }
-            (Expect::Any(left), _) => (any(left - 1), Packet::Other),
+            (Expect::Any(left), _) => (expect_any(left - 1), Packet::Other),
             (Expect::Authentication, FAST_AUTH_OK) => (Expect::Authentication, Packet::Other),
             (Expect::Authentication, _) => (Expect::Authentication, Packet::Challenge),
         };
@@ -120,7 +120,7 @@ impl Reply {
     }
 }
 
-fn any(count: u32) -> Expect {
+fn expect_any(count: u32) -> Expect {
     if count == 0 { Expect::Nothing } else { Expect::Any(count) }
 }
 

@@ -13,9 +13,9 @@ use super::{Mysql, MysqlTracker};
 use crate::error::{Cause, Error, Result, malformed};
 
 /// Reading from a table makes MariaDB clear the warnings of the restore.
-const IDENTITY: &str = "SELECT CAST(CURRENT_USER() AS BINARY), CAST(CURRENT_ROLE() AS BINARY), CAST(DATABASE() AS BINARY), \
+const IDENTITY_SQL: &str = "SELECT CAST(CURRENT_USER() AS BINARY), CAST(CURRENT_ROLE() AS BINARY), CAST(DATABASE() AS BINARY), \
     CAST(@@collation_database AS BINARY) FROM (SELECT 1) one LIMIT 1";
-/// The variable is privileged, global or read-only. It differed from the global value because that has changed since the login.
+/// Error codes for a privileged, global or read-only variable. It differed only because the global value changed after login.
 const NOT_SETTABLE: [u16; 4] = [1227, 1229, 1238, 1621];
 
 pub(crate) struct State {
@@ -35,7 +35,7 @@ struct Identity {
 
 impl Identity {
     async fn read(connection: &mut Connection<'_>) -> Result<Self> {
-        let response = connection.query(IDENTITY).await?;
+        let response = connection.query(IDENTITY_SQL).await?;
         // A procedure can begin a transaction and then fail, which the tracker cannot see.
         if response.in_transaction {
             return Err(Error::Unmovable(Cause::Transaction));
@@ -48,7 +48,7 @@ impl Identity {
 }
 
 impl Mysql {
-    pub(super) async fn read_state(&self, connection: &mut Connection<'_>, occasion: u64) -> Result<State> {
+    pub(super) async fn read_state(&self, connection: &mut Connection<'_>, round: u64) -> Result<State> {
         let (ledger, idle_since) = (&self.tracker.ledger, Instant::now());
         let identity = Identity::read(connection).await?;
         let knows_database =
@@ -57,37 +57,37 @@ impl Mysql {
             return Err(Error::Unmovable(Cause::PreparedStatement));
         }
         check_stored_programs(connection, ledger).await?;
-        let cached = self.shared.mysql.system_variables.entry(occasion, &self.user, &[]);
+        let cached = self.shared.mysql.system_variables.entry(round, &self.user, &[]);
         let catalog = cached.get_or_try_init(|| variables::Catalog::read(connection)).await?;
         let names = catalog.names_to_move(connection, &ledger.assigned).await?;
         let system_variables = variables::read(connection, names).await?;
-        let names = variables::user_names(&self.shared, connection, self.greeting.connection_id(), idle_since).await?;
+        let names = variables::user_variable_names(&self.shared, connection, self.greeting.connection_id(), idle_since).await?;
         // In another character set, the name would mean another variable.
         let is_utf8 = "SELECT @@character_set_client LIKE 'utf8%' LIMIT 1";
-        if !names.concat().is_ascii() && connection.number(is_utf8).await? != Some(1) {
+        if !names.concat().is_ascii() && connection.query_number(is_utf8).await? != Some(1) {
             return Err(Error::Unmovable(Cause::Setting));
         }
         let user_variables = variables::read(connection, names).await?;
-        // Only this finds the locks of stored programs without privileges. A session that had one must not continue.
-        if connection.number("SELECT CAST(RELEASE_ALL_LOCKS() AS BINARY) FROM (SELECT 1) one LIMIT 1").await? != Some(0) {
+        // Without privileges, only this detects locks taken by stored programs. It releases them, so such a session must be closed.
+        if connection.query_number("SELECT CAST(RELEASE_ALL_LOCKS() AS BINARY) FROM (SELECT 1) one LIMIT 1").await? != Some(0) {
             return Err(Error::Close(Cause::Lock));
         }
         Ok(State { identity, system_variables, user_variables })
     }
 }
 
-/// Finds state that the tracker has not seen being made.
+/// Detects session state that was created without the tracker seeing it.
 async fn check_stored_programs(connection: &mut Connection<'_>, ledger: &Ledger) -> Result<()> {
-    const CLOCK: &str = "SELECT @@timestamp LIMIT 1";
-    const OPENED_AND_CLOSED: [&str; 2] = ["Com_stmt_prepare", "Com_stmt_close"];
-    let clock = connection.query(CLOCK).await?.rows;
+    const CLOCK_SQL: &str = "SELECT @@timestamp LIMIT 1";
+    const STATEMENT_COUNTERS: [&str; 2] = ["Com_stmt_prepare", "Com_stmt_close"];
+    let clock = connection.query(CLOCK_SQL).await?.rows;
     let expected = ledger.expected_counters();
-    let names: Vec<_> = expected.iter().map(|(name, ..)| *name).chain(OPENED_AND_CLOSED).collect();
+    let names: Vec<_> = expected.iter().map(|(name, ..)| *name).chain(STATEMENT_COUNTERS).collect();
     let counters = read_counters(connection, &names).await?;
     let counter = |name: &str| -> Option<u64> {
         text(counters.iter().find(|row| row.first() == Some(&Some(name.into())))?.last()?).ok()?.parse().ok()
     };
-    let [opened, closed] = OPENED_AND_CLOSED.map(counter);
+    let [opened, closed] = STATEMENT_COUNTERS.map(counter);
     let open = opened.zip(closed).and_then(|(opened, closed)| opened.checked_sub(closed));
     let has_no_named = ledger.statements.named_count() == 0 && open == Some(ledger.statements.sources().count() as u64);
     for (name, count, cause) in expected {
@@ -95,11 +95,11 @@ async fn check_stored_programs(connection: &mut Connection<'_>, ledger: &Ledger)
             return Err(Error::Unmovable(cause));
         }
     }
-    // On MariaDB, `id IS NULL` finds the inserted row only once, and nothing tells whether that has happened.
+    // On MariaDB, `id IS NULL` finds the inserted row only once, and the server does not report whether that has happened.
     let auto_is_null = if connection.is_mariadb { "OR (@@sql_auto_is_null AND @@last_insert_id > 0)" } else { "" };
-    let is_pending = connection.number(&format!("SELECT @@insert_id > 0 {auto_is_null} LIMIT 1")).await? != Some(0);
-    // The clock stands still after `SET timestamp`.
-    if is_pending || connection.query(CLOCK).await?.rows == clock { Err(Error::Unmovable(Cause::Setting)) } else { Ok(()) }
+    let is_pending = connection.query_number(&format!("SELECT @@insert_id > 0 {auto_is_null} LIMIT 1")).await? != Some(0);
+    // `SET timestamp` freezes the session's clock.
+    if is_pending || connection.query(CLOCK_SQL).await?.rows == clock { Err(Error::Unmovable(Cause::Setting)) } else { Ok(()) }
 }
 
 async fn read_counters(connection: &mut Connection<'_>, names: &[&str]) -> Result<Vec<Row>> {
@@ -108,12 +108,13 @@ async fn read_counters(connection: &mut Connection<'_>, names: &[&str]) -> Resul
     if rows.len() == names.len() {
         return Ok(rows);
     }
-    // `SHOW` takes no `LIMIT`, so the session's own has to give way for a moment.
-    let limit = connection.number("SELECT @@sql_select_limit LIMIT 1").await?.ok_or(Error::Unmovable(Cause::UnknownState))?;
+    // `SHOW` takes no `LIMIT`, so raise the session's `sql_select_limit` temporarily.
+    let limit =
+        connection.query_number("SELECT @@sql_select_limit LIMIT 1").await?.ok_or(Error::Unmovable(Cause::UnknownState))?;
     connection.query(&format!("SET sql_select_limit = {}", names.len())).await?;
-    let shown = connection.query(&show).await;
+    let response = connection.query(&show).await;
     connection.query(&format!("SET sql_select_limit = {limit}")).await.map_err(|_| Cause::Setting)?;
-    Ok(shown?.rows)
+    Ok(response?.rows)
 }
 
 impl State {
@@ -121,13 +122,13 @@ impl State {
         if let Some(option) = &tracker.option {
             connection.command(option).await?;
         }
-        // A variable may need the rights of the default role or of the session's, and setting one may change another.
-        let has_set = self.set_system_variables(connection, &BTreeSet::new()).await?;
+        // A variable may need the privileges of the default role or of the session's role, and setting one may change another.
+        let has_changes = self.set_system_variables(connection, &BTreeSet::new()).await?;
         let Identity { role, database, .. } = Identity::read(connection).await?;
         if role != self.identity.role {
-            connection.query(&self.set_role(connection.is_mariadb)).await?;
+            connection.query(&self.set_role_sql(connection.is_mariadb)).await?;
         }
-        if has_set {
+        if has_changes {
             self.set_system_variables(connection, &tracker.ledger.assigned).await?;
         }
         if !self.user_variables.is_empty() {
@@ -135,7 +136,7 @@ impl State {
             connection.query(&format!("SET {}", assignments.join(", "))).await?;
         }
         let mut database = database.into_bytes();
-        prepare_again(connection, &mut tracker.ledger.statements, &mut database).await?;
+        reprepare(connection, &mut tracker.ledger.statements, &mut database).await?;
         change_database(connection, &mut database, self.identity.database.as_bytes()).await?;
         // Preparing can run functions, and those can assign variables.
         let names = self.user_variables.iter().map(|(name, _)| name.clone()).collect();
@@ -150,15 +151,15 @@ impl State {
         if identity != self.identity {
             return Err(Error::Login("the account, role or database differs on the new primary"));
         }
-        tracker.ledger.moved();
+        tracker.ledger.on_moved();
         Ok(())
     }
 
     /// Returns whether any variable differed. Those in `required` must be settable.
     async fn set_system_variables(&self, connection: &mut Connection<'_>, required: &BTreeSet<Vec<u8>>) -> Result<bool> {
         let names = self.system_variables.iter().map(|(name, _)| name.clone()).collect();
-        let present = variables::read(connection, names).await?;
-        let differing: Vec<_> = self.system_variables.iter().filter(|wanted| !present.contains(wanted)).collect();
+        let current = variables::read(connection, names).await?;
+        let differing: Vec<_> = self.system_variables.iter().filter(|wanted| !current.contains(wanted)).collect();
         for (name, value) in &differing {
             let name = name.trim_start_matches('@');
             match connection.query(&format!("SET SESSION {name} = {value}")).await {
@@ -170,7 +171,7 @@ impl State {
     }
 
     /// MySQL reports its roles as SQL, and MariaDB as a bare name.
-    fn set_role(&self, is_mariadb: bool) -> String {
+    fn set_role_sql(&self, is_mariadb: bool) -> String {
         match self.identity.role.as_str() {
             "" => "SET ROLE NONE".to_owned(),
             role if is_mariadb => format!("SET ROLE {}", quote(role)),
@@ -180,7 +181,7 @@ impl State {
 }
 
 /// A statement stays bound to the database that was current when it was prepared.
-async fn prepare_again(connection: &mut Connection<'_>, statements: &mut Statements, database: &mut Vec<u8>) -> Result<()> {
+async fn reprepare(connection: &mut Connection<'_>, statements: &mut Statements, database: &mut Vec<u8>) -> Result<()> {
     let mut sources: Vec<_> = statements.sources().filter_map(|(id, source)| Some((id, source?))).collect();
     // Those without a database come first, because a session cannot return to having none.
     sources.sort_by_key(|(_, source)| &source.context.database);
@@ -193,7 +194,7 @@ async fn prepare_again(connection: &mut Connection<'_>, statements: &mut Stateme
         }
     }
     for (id, server_id) in ids {
-        statements.get(id).ok_or(Cause::PreparedStatement)?.prepared_again(server_id);
+        statements.get(id).ok_or(Cause::PreparedStatement)?.mark_reprepared(server_id);
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::effects::{Effects, Inner};
+use super::effects::{DynamicSql, Effects};
 use super::wire::command::{COM_STMT_BULK_EXECUTE, COM_STMT_EXECUTE};
 use crate::error::Cause;
 use crate::tracker::STATE_MAX;
@@ -10,10 +10,10 @@ use crate::tracker::STATE_MAX;
 /// On MariaDB, this ID names the statement that was prepared last.
 const LAST_PREPARED: u32 = u32::MAX;
 
-/// What gives the text of a statement its meaning.
+/// The session state that affects how a statement's text is interpreted.
 #[derive(Clone, Default)]
 pub(super) struct Context {
-    /// Empty if there is none, and `None` if it is unknown.
+    /// Empty if no database is selected, and `None` if it is unknown.
     pub(super) database: Option<Vec<u8>>,
     /// Identifies the last assignment to each variable that matters.
     pub(super) variables: BTreeMap<&'static str, u64>,
@@ -45,8 +45,8 @@ pub(super) struct Statement {
 pub(super) struct Statements {
     /// The server's `max_prepared_stmt_count` bounds their number.
     by_id: BTreeMap<u32, Statement>,
-    /// Those of the SQL statement `PREPARE`.
-    by_name: BTreeMap<Vec<u8>, (Option<Source>, Inner)>,
+    /// Statements created with SQL `PREPARE`.
+    by_name: BTreeMap<Vec<u8>, (Option<Source>, DynamicSql)>,
     last_id: u32,
     pub(super) last_prepared: Option<u32>,
     /// The total size of the sources.
@@ -68,7 +68,7 @@ impl Statements {
         effects: Effects,
         context: &Context,
     ) -> u32 {
-        let source = self.keep(request, context, effects.has_time_literal);
+        let source = self.retain_source(request, context, effects.has_time_literal);
         loop {
             self.last_id = self.last_id % (LAST_PREPARED / 2) + 1;
             if !self.by_id.contains_key(&self.last_id) {
@@ -82,19 +82,19 @@ impl Statements {
         *self.last_prepared.insert(self.last_id)
     }
 
-    pub(super) fn prepare_named(&mut self, name: Vec<u8>, request: Option<&[u8]>, inner: Inner, context: &Context) {
+    pub(super) fn prepare_named(&mut self, name: Vec<u8>, request: Option<&[u8]>, inner: DynamicSql, context: &Context) {
         self.deallocate(&name);
-        let source = self.keep(request, context, inner.has_time_literal);
+        let source = self.retain_source(request, context, inner.has_time_literal);
         self.by_name.insert(name, (source, inner));
     }
 
-    fn keep(&mut self, request: Option<&[u8]>, context: &Context, has_time_literal: bool) -> Option<Source> {
+    fn retain_source(&mut self, request: Option<&[u8]>, context: &Context, has_time_literal: bool) -> Option<Source> {
         let request = request.filter(|request| self.bytes + request.len() <= STATE_MAX && context.database.is_some())?;
         self.bytes += request.len();
         Some(Source { request: request.to_vec(), context: context.clone(), has_time_literal })
     }
 
-    pub(super) fn named(&self, name: &[u8]) -> Option<&Inner> {
+    pub(super) fn named(&self, name: &[u8]) -> Option<&DynamicSql> {
         self.by_name.get(name).map(|(_, inner)| inner)
     }
 
@@ -118,30 +118,30 @@ impl Statements {
         self.bytes -= self.by_name.remove(name).and_then(|(source, _)| source).map_or(0, |source| source.request.len());
     }
 
-    /// Each statement's ID, unless it has a name instead, and its source if that was kept.
+    /// Each statement's ID (`None` for a named one), and its source if that was retained.
     pub(super) fn sources(&self) -> impl Iterator<Item = (Option<u32>, Option<&Source>)> {
         let numbered = self.by_id.iter().map(|(id, statement)| (Some(*id), statement.source.as_ref()));
         numbered.chain(self.by_name.values().map(|(source, _)| (None, source.as_ref())))
     }
 
-    pub(super) fn obstacle(&self, now: &Context) -> Option<Cause> {
+    pub(super) fn obstacle(&self, current: &Context) -> Option<Cause> {
         if self.by_id.values().any(|statement| statement.has_cursor || statement.has_long_data) {
             return Some(Cause::Cursor);
         }
-        let means_the_same = |source: &Source| {
-            let mut relevant = now.variables.iter().filter(|(name, _)| **name != "time_zone" || source.has_time_literal);
+        let is_equivalent = |source: &Source| {
+            let mut relevant = current.variables.iter().filter(|(name, _)| **name != "time_zone" || source.has_time_literal);
             relevant.all(|(name, value)| source.context.variables.get(name) == Some(value))
         };
-        self.sources().any(|(_, source)| source.is_none_or(|source| !means_the_same(source))).then_some(Cause::PreparedStatement)
+        self.sources().any(|(_, source)| source.is_none_or(|source| !is_equivalent(source))).then_some(Cause::PreparedStatement)
     }
 }
 
 impl Statement {
-    pub(super) fn prepared_again(&mut self, server_id: u32) {
+    pub(super) fn mark_reprepared(&mut self, server_id: u32) {
         (self.server_id, self.server_has_types) = (server_id, false);
     }
 
-    /// Notes the types in the start of an execute command. If the server lacks them, returns that start with the types added.
+    /// Records the parameter types in an execute command's `head`. If the server lacks them, returns `head` with them added.
     pub(super) fn bind_types(&mut self, head: &[u8]) -> Option<Vec<u8>> {
         let (flag_at, flag, types_at) = match *head.first().filter(|_| self.parameters > 0)? {
             // The ID, the cursor type, the iteration count and the NULL bitmap come first.

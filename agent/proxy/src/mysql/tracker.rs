@@ -1,4 +1,4 @@
-//! Follows a MySQL or MariaDB session, and translates statement and connection IDs.
+//! Tracks a MySQL or MariaDB session, and translates statement and connection IDs.
 //!
 //! It passes one command at a time, as the server runs them. Pipelined commands wait in the input buffer.
 
@@ -13,14 +13,14 @@ use super::effects::{Effect, Effects};
 use super::handshake::{Greeting, HandshakeResponse};
 use super::kill::Resolver;
 use super::ledger::{Ledger, Outcome};
-use super::reply::{PEEK, Packet, Reply, Status};
+use super::reply::{PEEK_LEN, Packet, Reply, Status};
 use super::wire::command::*;
 use super::wire::{self, HEADER};
 use crate::error::Cause;
-use crate::tracker::{Gate, HEAD_MAX, Phase, Tracker, Window, pass};
+use crate::tracker::{Gate, HEAD_MAX, Phase, Tracker, Window, forward};
 
-/// Where a command or the reply to a prepare has its ID.
-const ID: std::ops::Range<usize> = 1..5;
+/// The byte range of the ID in a command, or in the reply to a prepare.
+const ID_RANGE: std::ops::Range<usize> = 1..5;
 
 /// A further statement with effects, in a query that is too long for the lexer.
 static FURTHER_STATEMENT: LazyLock<Regex> = LazyLock::new(|| {
@@ -28,7 +28,6 @@ static FURTHER_STATEMENT: LazyLock<Regex> = LazyLock::new(|| {
         .expect("a valid pattern")
 });
 
-/// See the module's documentation.
 #[derive(Default)]
 pub struct MysqlTracker {
     pub(super) deprecate_eof: bool,
@@ -42,37 +41,37 @@ pub struct MysqlTracker {
     requests: Frames,
     replies: Frames,
     long_query: Option<Window>,
-    turn: Turn,
+    next_input: NextInput,
     command: Command,
     reply: Reply,
     status: StatusFlags,
-    /// Overrides the phase for good. Bytes then pass unread.
+    /// Permanently overrides the phase. Bytes are then forwarded without parsing.
     final_phase: Option<Phase>,
     follow_ups: u8,
 }
 
-/// The position in one direction.
+/// The framing state of one direction.
 #[derive(Default)]
 struct Frames {
-    left: usize,
+    remaining: usize,
     /// The next packet continues the same message.
     continues: bool,
 }
 
 /// What the client sends next.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Turn {
+enum NextInput {
     #[default]
     Command,
     File,
-    Answer,
+    AuthResponse,
 }
 
 /// The command that the server is running.
 #[derive(Default)]
 struct Command {
     code: u8,
-    /// Its payload, if its effect needs that.
+    /// The payload, if it is needed to apply the command's effect.
     request: Option<Vec<u8>>,
     statement: Option<u32>,
     effects: Effects,
@@ -81,11 +80,11 @@ struct Command {
 
 impl Frames {
     fn begin(&mut self, length: usize) {
-        (self.left, self.continues) = (HEADER + length, length == MAX_PAYLOAD_LEN);
+        (self.remaining, self.continues) = (HEADER + length, length == MAX_PAYLOAD_LEN);
     }
 
     fn is_between_messages(&self) -> bool {
-        self.left == 0 && !self.continues
+        self.remaining == 0 && !self.continues
     }
 }
 
@@ -122,7 +121,7 @@ impl MysqlTracker {
         if command.code != COM_STMT_PREPARE {
             self.ledger.check(&command.effects)?;
         }
-        let (reply, head_length) = (Reply::to(head, self.deprecate_eof), head.len());
+        let (reply, head_length) = (Reply::for_request(head, self.deprecate_eof), head.len());
         if let Some(rewritten) = self.translate(&command, head) {
             let rest = length - head_length;
             // Splitting it again would renumber the packets of the reply.
@@ -132,7 +131,7 @@ impl MysqlTracker {
             wire::write_header(0, rewritten.len() + rest, output);
             output.extend_from_slice(&rewritten);
             input.advance(HEADER + head_length);
-            self.requests.left = rest;
+            self.requests.remaining = rest;
         } else {
             self.requests.begin(length);
         }
@@ -162,18 +161,18 @@ impl MysqlTracker {
             | COM_STMT_RESET
             | COM_STMT_CLOSE
             | COM_STMT_SEND_LONG_DATA => {
-                let id = *command.statement.insert(self.ledger.statements.resolve(head.get(ID)?.get_u32_le()));
+                let id = *command.statement.insert(self.ledger.statements.resolve(head.get(ID_RANGE)?.get_u32_le()));
                 if let (COM_STMT_EXECUTE | COM_STMT_BULK_EXECUTE, Some(statement)) = (code, self.ledger.statements.get(id)) {
                     command.effects = statement.effects.clone();
                 }
             }
             _ => {}
         }
-        let is_needed = matches!(
+        let needs_payload = matches!(
             (code, &command.effects.list[..]),
             (COM_STMT_PREPARE | COM_INIT_DB | COM_SET_OPTION | COM_CHANGE_USER, _) | (COM_QUERY, [Effect::Prepare { .. }])
         );
-        command.request = (is_needed && is_whole).then(|| head.to_vec());
+        command.request = (needs_payload && is_whole).then(|| head.to_vec());
         Some(command)
     }
 
@@ -183,7 +182,7 @@ impl MysqlTracker {
             (code, Some(id), _) => {
                 let statement = self.ledger.statements.get(id);
                 // No statement has the ID 0, so the server reports an unknown one.
-                head[ID].copy_from_slice(&statement.as_ref().map_or(0, |statement| statement.server_id).to_le_bytes());
+                head[ID_RANGE].copy_from_slice(&statement.as_ref().map_or(0, |statement| statement.server_id).to_le_bytes());
                 let statement = statement?;
                 statement.has_long_data = code == COM_STMT_SEND_LONG_DATA || (statement.has_long_data && code == COM_STMT_FETCH);
                 let rewritten = statement.bind_types(head);
@@ -193,8 +192,8 @@ impl MysqlTracker {
                 rewritten
             }
             (COM_PROCESS_KILL, ..) => {
-                let id = self.resolve_id.as_ref()?(head.get(ID)?.get_u32_le())?;
-                head[ID].copy_from_slice(&id.to_le_bytes());
+                let id = self.resolve_id.as_ref()?(head.get(ID_RANGE)?.get_u32_le())?;
+                head[ID_RANGE].copy_from_slice(&id.to_le_bytes());
                 None
             }
             (COM_QUERY, _, [Effect::Kill { query_only, id }]) if command.effects.statements == 1 => {
@@ -227,10 +226,10 @@ impl MysqlTracker {
                     effects,
                     context,
                 );
-                head[ID].copy_from_slice(&id.to_le_bytes());
+                head[ID_RANGE].copy_from_slice(&id.to_le_bytes());
             }
-            Packet::FileRequest => self.turn = Turn::File,
-            Packet::Challenge => self.turn = Turn::Answer,
+            Packet::FileRequest => self.next_input = NextInput::File,
+            Packet::Challenge => self.next_input = NextInput::AuthResponse,
             Packet::Column | Packet::Other => {}
         }
         if self.reply.is_complete() {
@@ -260,7 +259,7 @@ impl MysqlTracker {
             _ => {}
         }
         if succeeded && self.status.contains(StatusFlags::SERVER_STATUS_IN_TRANS) {
-            self.ledger.transaction_began();
+            self.ledger.on_transaction_start();
         }
     }
 
@@ -275,20 +274,21 @@ impl Tracker for MysqlTracker {
     fn client_data(&mut self, input: &mut BytesMut, output: &mut BytesMut, gate: Gate) -> Result<(), Cause> {
         while !input.is_empty() {
             if self.final_phase.is_some() {
-                self.requests.left = input.len();
-            } else if self.requests.left == 0 {
+                self.requests.remaining = input.len();
+            } else if self.requests.remaining == 0 {
                 let Some(length) = wire::length(input) else { break };
                 if self.requests.continues {
                     self.requests.begin(length);
-                } else if self.turn != Turn::Command {
+                } else if self.next_input != NextInput::Command {
                     // An empty packet ends a file.
-                    self.turn = if self.turn == Turn::File && length > 0 { Turn::File } else { Turn::Command };
+                    self.next_input =
+                        if self.next_input == NextInput::File && length > 0 { NextInput::File } else { NextInput::Command };
                     self.requests.begin(length);
                 } else if !self.start_command(input, output, length, gate)? {
                     break;
                 }
             }
-            let piece = pass(&mut self.requests.left, input, output);
+            let piece = forward(&mut self.requests.remaining, input, output);
             if let Some(window) = &mut self.long_query {
                 if FURTHER_STATEMENT.is_match(window.slide(piece)) {
                     self.ledger.unmovable = Some(Cause::UnknownState);
@@ -302,25 +302,26 @@ impl Tracker for MysqlTracker {
     fn server_data(&mut self, input: &mut BytesMut, output: &mut BytesMut) -> Result<(), Cause> {
         while !input.is_empty() {
             if self.final_phase.is_some() {
-                self.replies.left = input.len();
-            } else if self.replies.left == 0 {
+                self.replies.remaining = input.len();
+            } else if self.replies.remaining == 0 {
                 let Some(length) = wire::length(input) else { break };
                 if !self.replies.continues {
-                    let Some(head) = input.get_mut(HEADER..HEADER + length.min(PEEK)) else { break };
+                    let Some(head) = input.get_mut(HEADER..HEADER + length.min(PEEK_LEN)) else { break };
                     self.read_reply(head, length)?;
                 }
                 self.replies.begin(length);
             }
-            pass(&mut self.replies.left, input, output);
+            forward(&mut self.replies.remaining, input, output);
         }
         Ok(())
     }
 
     fn phase(&self) -> Phase {
-        let is_quiet = self.requests.is_between_messages() && self.replies.is_between_messages() && self.turn == Turn::Command;
+        let at_boundary =
+            self.requests.is_between_messages() && self.replies.is_between_messages() && self.next_input == NextInput::Command;
         match self.final_phase {
             Some(phase) => phase,
-            None if !is_quiet || !self.reply.is_complete() => Phase::Busy,
+            None if !at_boundary || !self.reply.is_complete() => Phase::Busy,
             None if self.status.contains(StatusFlags::SERVER_STATUS_IN_TRANS) || self.ledger.transaction_follows => {
                 Phase::InTransaction
             }

@@ -12,8 +12,8 @@ use crate::agents::REQUEST_TIMEOUT;
 use crate::error::{Cause, Error, Result};
 use crate::shared::Shared;
 
-/// These move even if they have the global value, which may differ on the next server or may not exist.
-const ALWAYS: &[&str] = &[
+/// Variables that are copied even if they equal the global value, which may differ or not exist on the next server.
+const ALWAYS_COPIED: &[&str] = &[
     "autocommit",
     "character_set_client",
     "character_set_connection",
@@ -28,8 +28,8 @@ const ALWAYS: &[&str] = &[
     "tx_isolation",
     "tx_read_only",
 ];
-/// These move with the current database, or follow the server's progress.
-const NEVER: &[&str] = &["character_set_database", "collation_database", "gtid_executed", "gtid_owned", "gtid_purged"];
+/// Variables that depend on the current database or on the server's GTID position.
+const NEVER_COPIED: &[&str] = &["character_set_database", "collation_database", "gtid_executed", "gtid_owned", "gtid_purged"];
 const USER_VARIABLES_MAX: usize = 1000;
 
 /// A variable as SQL, with its `@` or `@@`, and its value as a literal.
@@ -38,26 +38,29 @@ pub(super) type Assignment = (String, String);
 /// The agent's last list of user variables, and when it was requested. Sessions that wait together share one request.
 pub(super) type NameCache = Mutex<Option<(Instant, UserVariables)>>;
 
-/// A server's system variables. Listing them for each session would use up the drain.
+/// A server's system variables. Listing them for each session would exhaust the drain's time budget.
 #[derive(Default)]
 pub(super) struct Catalog {
     names: BTreeSet<String>,
-    /// A query for the names of those that differ from their global value.
-    differing: String,
+    /// Selects the names of the variables that differ from their global value.
+    differing_sql: String,
 }
 
 impl Catalog {
     pub(super) async fn read(connection: &mut Connection<'_>) -> Result<Self> {
         let (names, global) = if connection.is_mariadb {
             let scope = "information_schema.system_variables WHERE variable_scope";
-            (list(connection, &format!("{scope} <> 'GLOBAL'")).await?, list(connection, &format!("{scope} = 'SESSION'")).await?)
+            (
+                list_names(connection, &format!("{scope} <> 'GLOBAL'")).await?,
+                list_names(connection, &format!("{scope} = 'SESSION'")).await?,
+            )
         } else {
-            let session = list(connection, "performance_schema.session_variables").await?;
-            (session, list(connection, "performance_schema.global_variables").await?)
+            let session = list_names(connection, "performance_schema.session_variables").await?;
+            (session, list_names(connection, "performance_schema.global_variables").await?)
         };
         let tests: Vec<_> =
             names.intersection(&global).map(|name| format!("IF(@@{name} <=> @@global.{name}, NULL, _binary'{name}')")).collect();
-        Ok(Self { differing: format!("SELECT CONCAT_WS(_binary' ', {}) a LIMIT 1", tests.join(", ")), names })
+        Ok(Self { differing_sql: format!("SELECT CONCAT_WS(_binary' ', {}) a LIMIT 1", tests.join(", ")), names })
     }
 
     /// In alphabetical order, which puts a character set before its collation.
@@ -66,28 +69,30 @@ impl Catalog {
         connection: &mut Connection<'_>,
         assigned: &BTreeSet<Vec<u8>>,
     ) -> Result<Vec<String>> {
-        let differing = connection.query(&self.differing).await?.rows.concat().pop().ok_or(Cause::Protocol)?;
-        let wanted =
-            text(&differing)?.split(' ').chain(ALWAYS.iter().copied()).chain(assigned.iter().filter_map(|name| plain(name)));
+        let differing = connection.query(&self.differing_sql).await?.rows.concat().pop().ok_or(Cause::Protocol)?;
+        let wanted = text(&differing)?
+            .split(' ')
+            .chain(ALWAYS_COPIED.iter().copied())
+            .chain(assigned.iter().filter_map(|name| as_unquoted(name)));
         let names: BTreeSet<_> = wanted.filter(|name| self.names.contains(*name)).collect();
         Ok(names.iter().map(|name| format!("@@{name}")).collect())
     }
 }
 
-async fn list(connection: &mut Connection<'_>, table: &str) -> Result<BTreeSet<String>> {
+async fn list_names(connection: &mut Connection<'_>, table: &str) -> Result<BTreeSet<String>> {
     let rows = connection.query(&format!("SELECT CAST(LOWER(variable_name) AS BINARY) FROM {table} LIMIT 100000")).await?.rows;
     Ok(rows
         .iter()
         .flatten()
         .flatten()
-        .filter_map(|name| plain(name))
-        .filter(|name| !NEVER.contains(name))
+        .filter_map(|name| as_unquoted(name))
+        .filter(|name| !NEVER_COPIED.contains(name))
         .map(str::to_owned)
         .collect())
 }
 
 /// All user variables, including those that triggers and procedures have set.
-pub(super) async fn user_names(
+pub(super) async fn user_variable_names(
     shared: &Shared,
     connection: &mut Connection<'_>,
     id: u32,
@@ -98,14 +103,14 @@ pub(super) async fn user_names(
         let rows = connection.query(sql).await?.rows;
         rows.iter().flatten().map(|name| text(name).ok().map(str::to_owned)).collect()
     } else {
-        ask_agent(shared, id, idle_since).await
+        fetch_from_agent(shared, id, idle_since).await
     };
     let names = names.filter(|names| names.len() <= USER_VARIABLES_MAX).ok_or(Error::Unmovable(Cause::UnknownState))?;
     Ok(names.iter().map(|name| format!("@{}", quote(name))).collect())
 }
 
 /// MySQL lists user variables only for privileged accounts.
-async fn ask_agent(shared: &Shared, id: u32, idle_since: Instant) -> Option<Vec<String>> {
+async fn fetch_from_agent(shared: &Shared, id: u32, idle_since: Instant) -> Option<Vec<String>> {
     let mut cached = shared.mysql.user_variables.lock().await;
     if cached.as_ref().is_none_or(|(requested, _)| *requested <= idle_since) {
         let (agent, requested) = (shared.route().primary_agent?, Instant::now());
@@ -140,16 +145,20 @@ pub(super) async fn read(connection: &mut Connection<'_>, names: Vec<String>) ->
 }
 
 fn system_literal(kind: ColumnType, value: &[u8]) -> Option<String> {
-    if kind.is_numeric_type() { plain(value).map(str::to_owned) } else { Some(format!("_utf8mb4 X'{}'", hex::encode(value))) }
+    if kind.is_numeric_type() {
+        as_unquoted(value).map(str::to_owned)
+    } else {
+        Some(format!("_utf8mb4 X'{}'", hex::encode(value)))
+    }
 }
 
 /// A literal that gives the variable the same type again.
 fn user_literal((kind, flags): (ColumnType, ColumnFlags), value: &[u8], collation: &str) -> Option<String> {
     if !kind.is_numeric_type() {
-        let character_set = plain(collation.as_bytes())?.split('_').next()?;
+        let character_set = as_unquoted(collation.as_bytes())?.split('_').next()?;
         return Some(format!("_{character_set} X'{}' COLLATE {}", hex::encode(value), quote(collation)));
     }
-    let number = plain(value)?;
+    let number = as_unquoted(value)?;
     Some(match kind {
         ColumnType::MYSQL_TYPE_DOUBLE if !number.contains('e') => format!("{number}e0"),
         ColumnType::MYSQL_TYPE_NEWDECIMAL if !number.contains('.') => format!("CAST({number} AS DECIMAL(65))"),
@@ -170,7 +179,7 @@ fn typed_null(name: &str, (kind, flags): (ColumnType, ColumnFlags), collation: &
     Some(format!("CAST(0 AS {numeric}), {name} = CAST(NULL AS {numeric})"))
 }
 
-/// Text that needs no quotes.
-fn plain(value: &[u8]) -> Option<&str> {
+/// Returns the value as text if it needs no quoting.
+fn as_unquoted(value: &[u8]) -> Option<&str> {
     str::from_utf8(value).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.+-".contains(&byte)))
 }

@@ -14,7 +14,7 @@ pub(super) const EOF: u8 = 0xfe;
 pub(super) const ERR: u8 = 0xff;
 /// `caching_sha2_password` has found the account in its cache. An OK follows.
 pub(super) const FAST_AUTH_OK: &[u8] = &[1, 3];
-/// MariaDB's `ER_CONNECTION_KILLED`. MySQL does not use the number, and pools know it as a lost connection.
+/// MariaDB's `ER_CONNECTION_KILLED`. MySQL does not use the number, and pools treat it as a lost connection.
 const CONNECTION_KILLED: u16 = 1927;
 
 /// The first byte of a request, as constants for patterns.

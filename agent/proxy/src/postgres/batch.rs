@@ -16,7 +16,7 @@ use crate::error::{Cause, Error, Result, malformed};
 use crate::peer::Peer;
 use crate::tracker::STATE_MAX;
 
-/// A simple query would destroy the client's unnamed statement.
+/// The name of the proxy's own prepared statement. A simple query would destroy the client's unnamed statement.
 pub(super) const OWN_STATEMENT: &str = "regent_proxy";
 /// In the binary format, `text` and `bytea` are their plain bytes whatever the session's settings.
 const BINARY: i16 = 1;
@@ -40,11 +40,11 @@ pub(super) struct Replies {
 impl Batch {
     pub(super) fn new() -> Self {
         let mut batch = Self { requests: BytesMut::new(), rolls_back: false };
-        batch.close_own();
+        batch.close_statement();
         batch
     }
 
-    /// Runs in a transaction that is rolled back. Prepared statements outlast that.
+    /// Runs in a transaction that is rolled back. Prepared statements survive the rollback.
     pub(super) fn read_only() -> Result<Self, Cause> {
         let mut batch = Self { rolls_back: true, ..Self::new() };
         batch.command("BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY")?;
@@ -59,7 +59,7 @@ impl Batch {
         self.query(sql, &[])
     }
 
-    fn close_own(&mut self) {
+    fn close_statement(&mut self) {
         frontend::close(b'S', OWN_STATEMENT, &mut self.requests).expect("the name has no NUL");
     }
 
@@ -72,7 +72,7 @@ impl Batch {
         };
         frontend::bind("", OWN_STATEMENT, None, values, write, Some(BINARY), &mut self.requests).map_err(malformed)?;
         frontend::execute("", 0, &mut self.requests).map_err(malformed)?;
-        self.close_own();
+        self.close_statement();
         Ok(())
     }
 
@@ -99,26 +99,26 @@ impl Batch {
     ) -> Result<Replies> {
         // After an error the server skips to the next `Sync`, so the last `Close` needs its own.
         frontend::sync(&mut self.requests);
-        self.close_own();
+        self.close_statement();
         if self.rolls_back {
             self.command("ROLLBACK")?;
         }
         frontend::sync(&mut self.requests);
         server.output.extend_from_slice(&self.requests);
         let (mut results, mut rows, mut descriptions) = (Vec::new(), Vec::new(), DefaultHasher::new());
-        let (mut syncs, mut room, mut has_begun, mut rejected) = (2, STATE_MAX, false, None);
+        let (mut syncs, mut bytes_left, mut has_started, mut rejected) = (2, STATE_MAX, false, None);
         while syncs > 0 {
             let frame = Frame::read(server, STATE_MAX).await?;
-            room = room.checked_sub(frame.0.len()).ok_or(Cause::UnknownState)?;
+            bytes_left = bytes_left.checked_sub(frame.0.len()).ok_or(Cause::UnknownState)?;
             match frame.decode() {
                 Err(error @ Error::Rejected { .. }) => rejected = Some(error),
                 Err(error) => return Err(error),
-                Ok(Message::ParameterStatus(_)) => parameters.note(frame.body())?,
+                Ok(Message::ParameterStatus(_)) => parameters.record(frame.body())?,
                 Ok(Message::NotificationResponse(_)) => to_client.extend_from_slice(&frame.0),
                 Ok(Message::NoticeResponse(_)) => {}
-                Ok(Message::CloseComplete) => has_begun = true,
+                Ok(Message::CloseComplete) => has_started = true,
                 // A reply to the client was still outstanding.
-                Ok(_) if !has_begun => return Err(Error::ServerGone(std::io::ErrorKind::InvalidData.into())),
+                Ok(_) if !has_started => return Err(Error::ServerGone(std::io::ErrorKind::InvalidData.into())),
                 Ok(Message::DataRow(row)) => {
                     rows.push(
                         row.ranges()

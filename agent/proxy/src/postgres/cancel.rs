@@ -1,4 +1,4 @@
-//! Forwards cancel requests. A client keeps the key of its first backend, and the proxy maps it to the present one.
+//! Forwards cancel requests. A client keeps the key of its first backend, and the proxy maps it to the current backend.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -15,8 +15,8 @@ use crate::shared::{CONNECT_TIMEOUT, Shared, lock};
 use crate::topology::Target;
 
 const CANCEL_REQUEST: [u8; 4] = 80_877_102_u32.to_be_bytes();
-/// An idle backend ignores a cancel request, so a query that was held gets a head start.
-const HEAD_START: Duration = Duration::from_millis(50);
+/// An idle backend ignores a cancel request, so a held query gets this long to reach the backend first.
+const CANCEL_DELAY: Duration = Duration::from_millis(50);
 
 pub(super) type Keys = Mutex<HashMap<Vec<u8>, watch::Receiver<Backend>>>;
 
@@ -24,7 +24,7 @@ pub(super) struct Backend {
     pub(super) target: Arc<Target>,
     /// The PID and the secret.
     pub(super) key: Vec<u8>,
-    /// The client's query waits in the proxy, and the backend may be running the proxy's own.
+    /// The client's query is held in the proxy, and the backend may be running one of the proxy's queries.
     pub(super) held: bool,
 }
 
@@ -72,7 +72,7 @@ async fn resolve(shared: &Shared, client_key: &[u8]) -> Option<(Arc<Target>, Vec
     let Some(mut backend) = known else { return Some((shared.route().target?, client_key.to_vec())) };
     if backend.borrow().held {
         backend.wait_for(|backend| !backend.held).await.ok()?;
-        sleep(HEAD_START).await;
+        sleep(CANCEL_DELAY).await;
     }
     let backend = backend.borrow();
     Some((Arc::clone(&backend.target), backend.key.clone()))

@@ -1,17 +1,17 @@
-//! What the code in a database can do to any of its sessions.
+//! Finds how a database's functions and expressions can affect session state.
 
 use super::batch::{Batch, Row, TRUE, columns};
 use super::custom_settings::Names;
 use super::scan::Findings;
 use crate::error::Cause;
 
-/// The name, the text, whether an extension owns it, and whether its language is foreign. OIDs below 16384 are from `initdb`.
+/// Columns: name, body, owned by an extension, in a procedural language other than PL/pgSQL. OIDs below 16384 are built in.
 const FUNCTIONS: &str = "SELECT convert_to(proname, 'UTF8'), convert_to(body, 'UTF8'), \
         EXISTS (SELECT FROM pg_depend WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'e'), is_foreign \
     FROM pg_proc p JOIN (SELECT oid, lanispl AND lanname <> 'plpgsql' AS is_foreign FROM pg_language) l ON l.oid = prolang, \
         concat(COALESCE(pg_get_function_sqlbody(p.oid), prosrc), ';', pg_get_expr(proargdefaults, 0)) body \
     WHERE p.oid >= 16384 AND (is_foreign OR body ~* $1)";
-/// Includes every keyword of the search.
+/// A pre-filter for function bodies. It covers every keyword that the scan looks for.
 const KEYWORDS: &[u8] = b"set|show|execute|lastval|currval|query_to_xml|ts_stat|ts_rewrite|u&";
 /// Every other place that can name a setting.
 const EXPRESSIONS: &str = "SELECT convert_to(body, 'UTF8') FROM ( \
@@ -26,7 +26,7 @@ const EXPRESSIONS: &str = "SELECT convert_to(body, 'UTF8') FROM ( \
     UNION SELECT code::regprocedure::text FROM (SELECT oprcode FROM pg_operator UNION ALL SELECT aggtransfn FROM pg_aggregate \
         UNION ALL SELECT aggfinalfn FROM pg_aggregate) a (code) WHERE code::oid IN (2077, 2078, 3294)) found (body)";
 /// A call of `current_setting` or `set_config` in a parsed expression.
-const CALLS_A_SETTING: &[u8] = b":funcid (2077|2078|3294) ";
+const SETTING_CALL: &[u8] = b":funcid (2077|2078|3294) ";
 const DOMAINS: &str = "SELECT FROM pg_type WHERE oid >= 16384 AND typtype = 'd' LIMIT 1";
 
 #[derive(Default)]
@@ -36,7 +36,7 @@ pub(super) struct Catalog {
     pub(super) catches_sequence_error: bool,
     pub(super) has_domains: bool,
     /// The functions that compute a setting's name.
-    pub(super) computing: Vec<String>,
+    pub(super) dynamic_functions: Vec<String>,
 }
 
 impl Catalog {
@@ -48,7 +48,7 @@ impl Catalog {
         batch.command("SET LOCAL quote_all_identifiers = off")?;
         batch.command("SET LOCAL jit = off")?;
         batch.query(FUNCTIONS, &[KEYWORDS])?;
-        batch.query(EXPRESSIONS, &[CALLS_A_SETTING])?;
+        batch.query(EXPRESSIONS, &[SETTING_CALL])?;
         batch.query(DOMAINS, &[])?;
         Ok(batch)
     }
@@ -57,22 +57,22 @@ impl Catalog {
         let [functions, expressions, domains] = columns(results)?;
         let mut catalog = Self { has_domains: !domains.is_empty(), ..Self::default() };
         for function in functions {
-            let [name, body, of_extension, is_foreign] = columns(function)?.map(Option::unwrap_or_default);
-            let mut found = Findings::of(&body, true).unbound();
-            found.names.has_hidden_writes |= is_foreign == TRUE;
-            if of_extension == TRUE {
-                found.names.trust_as_extension();
+            let [name, body, in_extension, is_foreign] = columns(function)?.map(Option::unwrap_or_default);
+            let mut findings = Findings::of(&body, true).unbound();
+            findings.names.has_hidden_writes |= is_foreign == TRUE;
+            if in_extension == TRUE {
+                findings.names.trust_as_extension();
             }
-            catalog.computing.extend(found.names.computes().then(|| String::from_utf8_lossy(&name).into_owned()));
-            catalog.add(&found);
+            catalog.dynamic_functions.extend(findings.names.has_computed().then(|| String::from_utf8_lossy(&name).into_owned()));
+            catalog.add(&findings);
         }
         expressions.iter().flatten().flatten().for_each(|text| catalog.add(&Findings::of(text, false).unbound()));
         Ok(catalog)
     }
 
-    fn add(&mut self, found: &Findings) {
-        self.names.merge(&found.names);
-        self.changes |= found.changes;
-        self.catches_sequence_error |= found.catches_sequence_error;
+    fn add(&mut self, findings: &Findings) {
+        self.names.merge(&findings.names);
+        self.changes |= findings.changes;
+        self.catches_sequence_error |= findings.catches_sequence_error;
     }
 }

@@ -1,6 +1,6 @@
 //! Decides whether a session's custom settings, such as `app.tenant`, can move. The server cannot list them.
 //!
-//! Those with known names move. One with an unknown name stays behind, which is harmless only while nothing reads it.
+//! Settings with known names are copied. A setting with an unknown name is lost, which is harmless only if nothing reads it.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ type Set = BTreeSet<Vec<u8>>;
 pub(super) enum Access {
     Read,
     Write,
-    /// It ends with the transaction, but leaves an empty string where there was NULL.
+    /// A transaction-local write. Afterwards, a setting that was NULL is an empty string.
     LocalWrite,
 }
 
@@ -23,16 +23,16 @@ pub(super) enum Access {
 pub(super) struct Names {
     pub(super) known: Set,
     read: Set,
-    /// Computed names, by their prefix such as `app.`. It is empty if that is computed too.
+    /// The prefixes, such as `app.`, of names computed at run time. A prefix is empty if it is computed too.
     computed_reads: Set,
     computed_writes: Set,
-    /// Code that the proxy cannot read may make any setting.
+    /// Code that the proxy cannot read may assign any setting.
     pub(super) has_hidden_writes: bool,
     /// There are more names than the proxy keeps.
     overflowed: bool,
 }
 
-/// What a session may read after a move that may have left settings behind.
+/// The settings that a session may still read after a move that may have lost others.
 #[derive(Clone)]
 pub(super) struct Readable {
     moved: Set,
@@ -52,7 +52,7 @@ fn prefix(name: &[u8]) -> Vec<u8> {
     name[..name.iter().position(|byte| *byte == b'.').map_or(0, |dot| dot + 1)].to_ascii_lowercase()
 }
 
-/// Returns false if there is no room.
+/// Returns false if the set is full or the name is too long.
 fn insert(set: &mut Set, name: &[u8]) -> bool {
     set.contains(name) || set.len() < NAMES_MAX && name.len() <= NAME_LENGTH_MAX && set.insert(name.to_vec())
 }
@@ -82,7 +82,7 @@ impl Names {
         self.overflowed |= other.overflowed;
     }
 
-    pub(super) fn computes(&self) -> bool {
+    pub(super) fn has_computed(&self) -> bool {
         !self.computed_reads.is_empty() || !self.computed_writes.is_empty()
     }
 
@@ -96,7 +96,7 @@ impl Names {
         self.has_hidden_writes || self.computed_writes.contains(&b""[..])
     }
 
-    /// `None` if every setting moves. `declared` vouches only for the prefixes that occur in it.
+    /// Returns `None` if no setting can be lost. `declared` (`--custom-setting`) covers only the prefixes that occur in it.
     pub(super) fn check(&self, declared: &[String]) -> Result<Option<Readable>, Cause> {
         if self.overflowed {
             return Err(Cause::Setting);
@@ -117,7 +117,7 @@ impl Readable {
         !request.overflowed && request.read.is_subset(&self.moved) && request.computed_reads.is_subset(&self.declared_prefixes)
     }
 
-    /// A setting is intact only if every move has carried it.
+    /// A setting is intact only if every move has copied it.
     pub(super) fn narrow(&mut self, later: &Self) {
         self.moved.retain(|name| later.moved.contains(name));
     }

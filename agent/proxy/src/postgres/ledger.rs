@@ -1,4 +1,4 @@
-//! What a session's requests have done to the state that the server cannot list.
+//! Records the effects of a session's requests on state that the server cannot list.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ pub(super) struct Ledger {
     pub(super) catches_sequence_error: bool,
     pub(super) has_moved: bool,
     readable: Option<Readable>,
-    /// Only those that touch a setting each time they are bound.
+    /// Only the statements that access a setting each time they are bound.
     statements: BTreeMap<Vec<u8>, Statement>,
 }
 
@@ -30,9 +30,9 @@ struct Statement {
     changes: u8,
 }
 
-/// Each method for a request fails if that could get a wrong answer.
+/// Each request method fails if state lost in a move could give the request a wrong result.
 impl Ledger {
-    pub(super) fn moved(&mut self, readable: Option<&Readable>) {
+    pub(super) fn on_moved(&mut self, readable: Option<&Readable>) {
         self.has_moved = true;
         if let Some(later) = readable {
             self.readable.get_or_insert_with(|| later.clone()).narrow(later);
@@ -40,9 +40,9 @@ impl Ledger {
     }
 
     pub(super) fn query(&mut self, sql: &[u8], is_whole: bool) -> Result<(), Cause> {
-        let found = self.scan(sql, is_whole).unbound();
-        self.context.executed(found.changes);
-        self.note(&found)
+        let findings = self.scan(sql, is_whole).unbound();
+        self.context.executed(findings.changes);
+        self.record(&findings)
     }
 
     pub(super) fn parse(&mut self, name: &[u8], sql: &[u8], is_whole: bool) -> Result<(), Cause> {
@@ -52,17 +52,17 @@ impl Ledger {
         } else {
             self.context.parsed_named(sql, is_whole);
         }
-        let mut found = self.scan(sql, is_whole);
+        let mut findings = self.scan(sql, is_whole);
         if self.statements.len() >= STATEMENTS_MAX {
-            found = found.unbound();
-            self.context.prepared(b"", found.changes);
-        } else if found.changes != 0 || !found.parameters.is_empty() {
+            findings = findings.unbound();
+            self.context.prepared(b"", findings.changes);
+        } else if findings.changes != 0 || !findings.parameters.is_empty() {
             // The server keeps the older statement if the name is taken.
             let statement = self.statements.entry(name.to_vec()).or_default();
-            statement.parameters.append(&mut found.parameters);
-            statement.changes |= found.changes;
+            statement.parameters.append(&mut findings.parameters);
+            statement.changes |= findings.changes;
         }
-        self.note(&found)
+        self.record(&findings)
     }
 
     pub(super) fn bind(&mut self, statement: &[u8], rest: &[u8]) -> Result<(), Cause> {
@@ -76,15 +76,15 @@ impl Ledger {
             self.context.executed(0);
             return Ok(());
         };
-        let (mut found, values): (_, Vec<_>) = (Findings::default(), values(rest).collect());
+        let (mut findings, values): (_, Vec<_>) = (Findings::default(), values(rest).collect());
         for (number, access) in parameters {
             match usize::from(*number).checked_sub(1).and_then(|index| values.get(index)) {
-                Some(name) => found.add(*access, name),
-                None => found.names.add_computed(*access, b""),
+                Some(name) => findings.add(*access, name),
+                None => findings.names.add_computed(*access, b""),
             }
         }
-        self.context.executed(changes | found.changes);
-        self.note(&found)
+        self.context.executed(changes | findings.changes);
+        self.record(&findings)
     }
 
     pub(super) fn function_call(&mut self, mut body: &[u8]) -> Result<(), Cause> {
@@ -102,30 +102,30 @@ impl Ledger {
     }
 
     fn scan(&mut self, sql: &[u8], is_whole: bool) -> Findings {
-        let mut found = Findings::of(sql, false);
-        found.names.has_hidden_writes |= found.is_program && !is_whole;
-        if found.prepares {
-            self.context.prepared(sql, found.changes);
+        let mut findings = Findings::of(sql, false);
+        findings.names.has_hidden_writes |= findings.is_program && !is_whole;
+        if findings.prepares {
+            self.context.prepared(sql, findings.changes);
         }
-        found
+        findings
     }
 
-    fn note(&mut self, found: &Findings) -> Result<(), Cause> {
-        if self.readable.as_ref().is_some_and(|readable| !readable.allows(&found.names)) {
+    fn record(&mut self, findings: &Findings) -> Result<(), Cause> {
+        if self.readable.as_ref().is_some_and(|readable| !readable.allows(&findings.names)) {
             return Err(Cause::ComputedSetting);
         }
-        if self.has_moved && found.catches_sequence_error {
+        if self.has_moved && findings.catches_sequence_error {
             return Err(Cause::PreviousResult);
         }
-        self.names.merge(&found.names);
-        self.seeds_random |= found.seeds_random;
-        self.reads_sequence |= found.reads_sequence;
-        self.catches_sequence_error |= found.catches_sequence_error;
+        self.names.merge(&findings.names);
+        self.seeds_random |= findings.seeds_random;
+        self.reads_sequence |= findings.reads_sequence;
+        self.catches_sequence_error |= findings.catches_sequence_error;
         Ok(())
     }
 }
 
-/// The parameters of a `Bind`, as far as they are complete.
+/// The parameter values of a `Bind`, up to the first truncated one.
 fn values(mut bind: &[u8]) -> impl Iterator<Item = &[u8]> {
     let formats = usize::from(bind.try_get_u16().unwrap_or_default());
     let count = bind.split_off(..2 * formats).and_then(|_| bind.try_get_u16().ok()).unwrap_or_default();

@@ -31,7 +31,7 @@ pub(super) enum Credential {
 
 /// What a server sends between authentication and its first `ReadyForQuery`.
 #[derive(Default)]
-pub(super) struct Welcome {
+pub(super) struct StartupReply {
     pub(super) parameters: Parameters,
     pub(super) cancel_key: Vec<u8>,
 }
@@ -71,10 +71,10 @@ pub(super) async fn authenticate_client(
     }
 }
 
-pub(super) async fn authenticate_again(server: &mut Peer, credential: &Credential) -> Result<()> {
-    let unseen = &mut BytesMut::new();
+pub(super) async fn reauthenticate(server: &mut Peer, credential: &Credential) -> Result<()> {
+    let discarded = &mut BytesMut::new();
     loop {
-        match (read_request(server, unseen).await?, credential) {
+        match (read_request(server, discarded).await?, credential) {
             (Message::AuthenticationOk, _) => return Ok(()),
             (Message::AuthenticationCleartextPassword, Credential::Password(password)) => {
                 frontend::password_message(password, &mut server.output).map_err(malformed)?;
@@ -83,23 +83,23 @@ pub(super) async fn authenticate_again(server: &mut Peer, credential: &Credentia
                 frontend::password_message(&Method::Md5.respond(key, &body.salt()), &mut server.output).map_err(malformed)?;
             }
             (Message::AuthenticationSasl(_), Credential::Scram(key, verifier)) => {
-                let exchange = begin_scram(server, unseen).await?;
-                finish_scram(server, &exchange, key, verifier, unseen).await?;
+                let exchange = begin_scram(server, discarded).await?;
+                finish_scram(server, &exchange, key, verifier, discarded).await?;
             }
             _ => return Err(Error::Login("the server asks for another authentication method than before")),
         }
     }
 }
 
-pub(super) async fn read_welcome(server: &mut Peer, to_client: &mut BytesMut) -> Result<Welcome> {
-    let mut welcome = Welcome::default();
+pub(super) async fn read_startup_reply(server: &mut Peer, to_client: &mut BytesMut) -> Result<StartupReply> {
+    let mut reply = StartupReply::default();
     loop {
         let frame = Frame::read(server, LOGIN_MAX).await?;
-        pass_on(&frame, to_client)?;
+        forward(&frame, to_client)?;
         match frame.tag() {
-            backend::PARAMETER_STATUS_TAG => welcome.parameters.note(frame.body())?,
-            backend::BACKEND_KEY_DATA_TAG => welcome.cancel_key = frame.body().to_vec(),
-            backend::READY_FOR_QUERY_TAG => return Ok(welcome),
+            backend::PARAMETER_STATUS_TAG => reply.parameters.record(frame.body())?,
+            backend::BACKEND_KEY_DATA_TAG => reply.cancel_key = frame.body().to_vec(),
+            backend::READY_FOR_QUERY_TAG => return Ok(reply),
             _ => {}
         }
     }
@@ -113,14 +113,16 @@ async fn bridge_scram(
     user: &str,
     binding: Option<&[u8]>,
 ) -> Result<Credential> {
-    let initial = ask(client, SASL, scram::mechanisms(binding.is_some()).as_bytes()).await?;
+    let initial = challenge(client, SASL, scram::mechanisms(binding.is_some()).as_bytes()).await?;
     let upstream = begin_scram(server, &mut client.output).await?;
     let exchange = ScramServer::new(&initial, binding, &scram::nonce(rand::random()), &upstream.salt).ok_or(Cause::Protocol)?;
-    let proof = exchange.proof(&ask(client, SASL_CONTINUE, exchange.server_first.as_bytes()).await?).ok_or(Cause::Protocol)?;
+    let proof =
+        exchange.proof(&challenge(client, SASL_CONTINUE, exchange.server_first.as_bytes()).await?).ok_or(Cause::Protocol)?;
     let auth_message = proof.challenge.clone();
     let Some((key, verifier)) = recover_key(shared, user, proof).await? else {
-        // A wrong key lets the server log, delay and word the failure.
-        frontend::sasl_response(upstream.last(&rand::random::<[u8; 32]>()).as_bytes(), &mut server.output).map_err(malformed)?;
+        // Send a wrong key, so that the server logs the failure, applies its delay and produces the error message.
+        frontend::sasl_response(upstream.final_message(&rand::random::<[u8; 32]>()).as_bytes(), &mut server.output)
+            .map_err(malformed)?;
         read_request(server, &mut client.output).await?;
         return Err(Cause::Protocol.into());
     };
@@ -131,7 +133,7 @@ async fn bridge_scram(
 
 async fn begin_scram(server: &mut Peer, to_client: &mut BytesMut) -> Result<ScramClient> {
     let nonce = scram::nonce(rand::random());
-    frontend::sasl_initial_response(SCRAM_SHA_256, ScramClient::first(&nonce).as_bytes(), &mut server.output)
+    frontend::sasl_initial_response(SCRAM_SHA_256, ScramClient::first_message(&nonce).as_bytes(), &mut server.output)
         .map_err(malformed)?;
     let Message::AuthenticationSaslContinue(body) = read_request(server, to_client).await? else {
         return Err(Cause::Protocol.into());
@@ -146,7 +148,7 @@ async fn finish_scram(
     verifier: &Verifier,
     to_client: &mut BytesMut,
 ) -> Result<()> {
-    frontend::sasl_response(exchange.last(key).as_bytes(), &mut server.output).map_err(malformed)?;
+    frontend::sasl_response(exchange.final_message(key).as_bytes(), &mut server.output).map_err(malformed)?;
     let expected = scram::server_final(verifier, exchange.auth_message.as_bytes());
     match read_request(server, to_client).await? {
         Message::AuthenticationSaslFinal(body) if body.data() == expected.as_bytes() => Ok(()),
@@ -160,12 +162,12 @@ async fn recover_key(shared: &Shared, user: &str, proof: Proof) -> Result<Option
 }
 
 async fn relay_password(client: &mut Peer, server: &mut Peer, code: u32, salt: &[u8]) -> Result<Secret> {
-    let password = Secret::new(split_string(&ask(client, code, salt).await?).0.to_vec());
+    let password = Secret::new(split_string(&challenge(client, code, salt).await?).0.to_vec());
     frontend::password_message(&password, &mut server.output).map_err(malformed)?;
     Ok(password)
 }
 
-async fn ask(client: &mut Peer, code: u32, data: &[u8]) -> Result<Vec<u8>> {
+async fn challenge(client: &mut Peer, code: u32, data: &[u8]) -> Result<Vec<u8>> {
     write_request(code, data, client);
     let frame = Frame::read(client, LOGIN_MAX).await?;
     match frame.tag() {
@@ -186,11 +188,11 @@ async fn read_request(server: &mut Peer, to_client: &mut BytesMut) -> Result<Mes
         if frame.tag() == AUTHENTICATION_TAG {
             return frame.decode();
         }
-        pass_on(&frame, to_client)?;
+        forward(&frame, to_client)?;
     }
 }
 
-fn pass_on(frame: &Frame, to_client: &mut BytesMut) -> Result<()> {
+fn forward(frame: &Frame, to_client: &mut BytesMut) -> Result<()> {
     to_client.extend_from_slice(&frame.0);
     match frame.tag() {
         backend::ERROR_RESPONSE_TAG => frame.decode().map(drop),

@@ -1,4 +1,4 @@
-//! Tells whether a prepared statement would be the same if it were prepared again now.
+//! Determines whether a prepared statement would mean the same if it were prepared again now.
 //!
 //! Parsing converts literals under the settings of that moment. For an array or row, it also runs the checks of domains, as the
 //! current role. The server reports changes of some settings after each `Sync`. For the rest, any assignment counts as a change.
@@ -22,8 +22,8 @@ const CLOCK: u8 = 1 << 5;
 /// `RESET ALL`.
 const ASSIGNED: u8 = 1 << 6;
 const UNREPORTED: u8 = OTHER | ROLE | SEARCH_PATH;
-/// These decide which code runs, and with whose rights.
-pub(super) const RIGHTS: u8 = ROLE | SEARCH_PATH;
+/// These settings decide which code runs, and with whose privileges.
+pub(super) const PRIVILEGES: u8 = ROLE | SEARCH_PATH;
 
 const QUERIES_MAX: usize = 4096;
 
@@ -31,23 +31,23 @@ const QUERIES_MAX: usize = 4096;
 static UTILITY: LazyLock<Regex> = LazyLock::new(|| pattern(r"\A \s* (?:set|reset|show|begin|commit|rollback)\b"));
 static QUOTED: LazyLock<Regex> = LazyLock::new(|| pattern(r#"'[^']*' | "[^"]*" | --[^\n\r]* | /\*.*?\*/"#));
 /// With escapes, dollar quotes or nested comments, [`QUOTED`] may be wrong. A JSON function can return a domain.
-static UNCLEAR: LazyLock<Regex> = LazyLock::new(|| {
+static AMBIGUOUS: LazyLock<Regex> = LazyLock::new(|| {
     pattern(r"\\ | u&' | \$(?:[a-z_\x80-\xff][\w\x80-\xff]*)?\$ | /\*(?:[^*]|\*+[^*/])*/\* | \bjson_(?:value|query|table)\b")
 });
 static RELATIVE_TIME: LazyLock<Regex> =
     LazyLock::new(|| pattern(r#"['${\[(,"] [\s\d:]* (?:now|today|tomorrow|yesterday) [\s\d:]* ['$}\]),"]"#));
 
-/// All fields but the last two are sets of groups.
+/// All fields but the last two are bit sets of setting groups.
 #[derive(Default)]
 pub(super) struct ParseContext {
-    /// What the named statements depend on, and what has changed under them.
+    /// The groups that named statements depend on. `changed` has those that changed after parsing.
     needed: u8,
     changed: u8,
-    changed_under_unnamed: u8,
-    /// A round lasts until the server has answered everything. It does not report a change that is undone within one.
+    changed_since_unnamed: u8,
+    /// A round lasts until the server has replied to every request. The server does not report a change undone within a round.
     needed_in_round: u8,
     assigned_in_round: u8,
-    /// Needed by statements that were parsed behind another one in their round.
+    /// Needed by statements that were parsed after another one had executed in the same round.
     needed_in_pipeline: u8,
     /// The end of the transaction may undo these.
     assigned_in_transaction: u8,
@@ -55,7 +55,7 @@ pub(super) struct ParseContext {
     /// `EXECUTE` may assign these at any time.
     assigned_by_prepared: u8,
     has_executed_in_round: bool,
-    /// Hashes of the client's `PREPARE` queries. A function's own ran with unknown settings and rights.
+    /// Hashes of the client's `PREPARE` queries. A `PREPARE` inside a function ran with unknown settings and privileges.
     queries: BTreeSet<u64>,
 }
 
@@ -72,17 +72,17 @@ pub(super) fn group_of(name: &[u8]) -> u8 {
     }
 }
 
-fn needs(sql: &[u8]) -> u8 {
+fn needed_groups(sql: &[u8]) -> u8 {
     if UTILITY.is_match(sql) {
         return if sql.is_ascii() && !sql.contains(&b'\\') { 0 } else { ENCODING };
     }
     let mut groups = OTHER | if sql.is_ascii() { 0 } else { ENCODING };
-    if UNCLEAR.is_match(sql) {
-        return groups | DATE_FORMAT | ENCODING | RIGHTS | if RELATIVE_TIME.is_match(sql) { CLOCK } else { 0 };
+    if AMBIGUOUS.is_match(sql) {
+        return groups | DATE_FORMAT | ENCODING | PRIVILEGES | if RELATIVE_TIME.is_match(sql) { CLOCK } else { 0 };
     }
     for literal in QUOTED.find_iter(sql).map(|found| found.as_bytes()).filter(|found| found[0] == b'\'') {
         groups |= if literal.iter().any(u8::is_ascii_digit) { DATE_FORMAT } else { 0 };
-        groups |= if literal.iter().any(|byte| b"{([".contains(byte)) { RIGHTS } else { 0 };
+        groups |= if literal.iter().any(|byte| b"{([".contains(byte)) { PRIVILEGES } else { 0 };
         groups |= if RELATIVE_TIME.is_match(literal) { CLOCK } else { 0 };
     }
     groups
@@ -96,14 +96,14 @@ fn hash(sql: &[u8]) -> u64 {
 
 impl ParseContext {
     pub(super) fn parsed_named(&mut self, sql: &[u8], is_whole: bool) {
-        let groups = if is_whole { needs(sql) } else { u8::MAX };
+        let groups = if is_whole { needed_groups(sql) } else { u8::MAX };
         self.needed |= groups;
         self.needed_in_round |= groups;
         self.needed_in_pipeline |= if self.has_executed_in_round { groups } else { 0 };
     }
 
     pub(super) fn parsed_unnamed(&mut self) {
-        self.changed_under_unnamed = if self.has_executed_in_round { DATE_FORMAT | ENCODING } else { 0 };
+        self.changed_since_unnamed = if self.has_executed_in_round { DATE_FORMAT | ENCODING } else { 0 };
     }
 
     /// The query may be a `PREPARE` whose statement assigns `groups`.
@@ -125,7 +125,7 @@ impl ParseContext {
 
     pub(super) fn change(&mut self, groups: u8) {
         self.changed |= groups & self.needed;
-        self.changed_under_unnamed |= groups;
+        self.changed_since_unnamed |= groups;
     }
 
     pub(super) fn deallocated_all(&mut self) {
@@ -151,12 +151,12 @@ impl ParseContext {
         self.queries.contains(&hash(prepare))
     }
 
-    /// Functions may have assigned `by_functions` at any time. Without domains, parsing runs no user's code.
+    /// Functions may have assigned the groups in `by_functions` at any time. Without domains, parsing runs no user code.
     pub(super) fn is_unchanged(&self, sql: &[u8], is_named: bool, by_functions: u8, has_domains: bool) -> bool {
-        let changed = if is_named { self.changed } else { self.changed_under_unnamed };
+        let changed = if is_named { self.changed } else { self.changed_since_unnamed };
         let suspected = changed | (by_functions | self.assigned_by_prepared) & (UNREPORTED | self.needed_in_pipeline);
-        let harmless = if has_domains { 0 } else { RIGHTS };
+        let harmless = if has_domains { 0 } else { PRIVILEGES };
         // A known change of role always counts, because a domain could still be created.
-        needs(sql) & (suspected & !harmless | changed & ROLE | CLOCK) == 0
+        needed_groups(sql) & (suspected & !harmless | changed & ROLE | CLOCK) == 0
     }
 }

@@ -1,7 +1,7 @@
 //! Searches SQL for the session state that the server does not report.
 //!
-//! The search ignores quoting, so it sees into function bodies and works in any encoding. It stops at each keyword that can
-//! reach a setting. Unless a known form follows, it assumes the worst. A name too many is harmless.
+//! The search ignores quoting, so it covers function bodies and works in any encoding. It stops at each keyword that can access a
+//! setting. Unless a known form follows, it assumes the worst. A falsely detected name is harmless.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -11,7 +11,7 @@ use regex::bytes::Regex;
 use super::custom_settings::{Access, Names, is_name_byte};
 use super::parse_context;
 
-/// How far the search looks behind a keyword. This keeps its time linear, and fits the overlap of a long statement's pieces.
+/// Bytes examined after a keyword. The limit keeps the search linear, and fits the overlap of a long statement's chunks.
 const LOOKAHEAD: usize = 1000;
 
 /// `~` stands for white space and comments that are not nested.
@@ -57,24 +57,24 @@ static BLOCK: LazyLock<Regex> = LazyLock::new(|| pattern(r"\A ~ (?:language\b|\$
 static OTHER_LANGUAGE: LazyLock<Regex> = LazyLock::new(|| pattern(r#"\blanguage ~ ["']? pl(?:[^p]|p[^g])"#));
 static DEFINITION: LazyLock<Regex> = LazyLock::new(|| pattern(r"\b(?:create|replace) ~ (?:function|procedure)\b"));
 /// A handler for the error of `currval` without a value.
-static CATCHES: LazyLock<Regex> =
+static CATCHES_ERROR: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"\b(?:when|or) ~ (?:others|object_not_in_prerequisite_state|sqlstate ~ '+55000)\b"));
-/// The last statement has just given a sequence a value.
-static ADVANCED: LazyLock<Regex> = LazyLock::new(|| pattern(r"\b(?:insert\s+into|nextval)\b [^;]* (?:;[^;]*)? \z"));
+/// Matches if the preceding statement has advanced a sequence.
+static ADVANCES_SEQUENCE: LazyLock<Regex> = LazyLock::new(|| pattern(r"\b(?:insert\s+into|nextval)\b [^;]* (?:;[^;]*)? \z"));
 static UPDATES: LazyLock<Regex> = LazyLock::new(|| pattern(r#"\bupdate ~ [\w."]* \z"#));
-static DOTTED: LazyLock<Regex> = LazyLock::new(|| pattern(r"WORD (?:\. WORD)+"));
+static DOTTED_NAME: LazyLock<Regex> = LazyLock::new(|| pattern(r"WORD (?:\. WORD)+"));
 
 #[derive(Clone, Default)]
 pub(super) struct Findings {
     pub(super) names: Names,
     /// The numbers of the parameters that hold names.
     pub(super) parameters: BTreeSet<(u16, Access)>,
-    /// The groups of [`parse_context`] that it assigns.
+    /// The [`parse_context`] groups that the SQL assigns.
     pub(super) changes: u8,
     pub(super) prepares: bool,
     pub(super) seeds_random: bool,
     pub(super) reads_sequence: bool,
-    /// It would hide that `currval` has lost its value.
+    /// An exception handler would hide that `currval` has lost its value.
     pub(super) catches_sequence_error: bool,
     /// The text has procedural code, in which `EXECUTE` runs a string.
     pub(super) is_program: bool,
@@ -82,7 +82,7 @@ pub(super) struct Findings {
 
 impl Findings {
     pub(super) fn of(sql: &[u8], is_program: bool) -> Self {
-        let mut found = Self { is_program, ..Self::default() };
+        let mut findings = Self { is_program, ..Self::default() };
         let (mut executes, mut needs_sequence) = (false, false);
         for keyword in KEYWORD.find_iter(sql) {
             let before = &sql[keyword.start().saturating_sub(LOOKAHEAD)..keyword.start()];
@@ -90,19 +90,19 @@ impl Findings {
             match &keyword.as_bytes().to_ascii_lowercase()[..] {
                 b"execute" => executes |= !FIXED_STATEMENT.is_match(rest),
                 b"lastval" | b"currval" => {
-                    found.reads_sequence = true;
-                    needs_sequence |= !ADVANCED.is_match(before);
+                    findings.reads_sequence = true;
+                    needs_sequence |= !ADVANCES_SEQUENCE.is_match(before);
                 }
-                keyword => found.keyword(keyword, before, rest),
+                keyword => findings.scan_keyword(keyword, before, rest),
             }
         }
-        found.names.has_hidden_writes |= executes && (found.is_program || DEFINITION.is_match(sql));
-        found.names.has_hidden_writes |= found.is_program && OTHER_LANGUAGE.is_match(sql);
-        found.catches_sequence_error = needs_sequence && CATCHES.is_match(sql);
-        found
+        findings.names.has_hidden_writes |= executes && (findings.is_program || DEFINITION.is_match(sql));
+        findings.names.has_hidden_writes |= findings.is_program && OTHER_LANGUAGE.is_match(sql);
+        findings.catches_sequence_error = needs_sequence && CATCHES_ERROR.is_match(sql);
+        findings
     }
 
-    /// For text whose parameters the proxy will not see.
+    /// Treats names in parameters as computed. For SQL whose parameter values the proxy will not see.
     pub(super) fn unbound(mut self) -> Self {
         std::mem::take(&mut self.parameters).into_iter().for_each(|(_, access)| self.names.add_computed(access, b""));
         self
@@ -115,19 +115,19 @@ impl Findings {
         }
     }
 
-    fn keyword(&mut self, keyword: &[u8], before: &[u8], rest: &[u8]) {
+    fn scan_keyword(&mut self, keyword: &[u8], before: &[u8], rest: &[u8]) {
         let previous = before.iter().rfind(|byte| !matches!(byte, b' ' | b'\t'));
         let is_first = previous.is_none_or(|byte| !byte.is_ascii_alphanumeric());
         match keyword {
-            // In `UPDATE users SET role`, that is a column. In `CREATE FUNCTION`, a custom setting can follow.
+            // In `UPDATE users SET role`, `role` is a column. In `CREATE FUNCTION`, a custom setting can follow.
             b"set" if follows_a_name(before) => self.names.add(Access::Write, &take_name(&mut &*rest)),
-            b"set" | b"reset" => self.statement(Access::Write, rest),
-            b"show" if is_first || self.is_program => self.statement(Access::Read, rest),
-            // A column is named after its function. But `name.current_setting` can be a call.
+            b"set" | b"reset" => self.scan_statement(Access::Write, rest),
+            b"show" if is_first || self.is_program => self.scan_statement(Access::Read, rest),
+            // Without arguments, this is a column named after the function. But `name.current_setting` can be a call.
             b"set_config" if !may_have_arguments(rest) => {}
             b"current_setting" if !may_have_arguments(rest) && previous != Some(&b'.') => {}
-            b"set_config" => self.call(if LOCAL.is_match(rest) { Access::LocalWrite } else { Access::Write }, rest),
-            b"current_setting" => self.call(Access::Read, rest),
+            b"set_config" => self.scan_call(if LOCAL.is_match(rest) { Access::LocalWrite } else { Access::Write }, rest),
+            b"current_setting" => self.scan_call(Access::Read, rest),
             b"prepare" => self.prepares |= is_first,
             b"setseed" => self.seeds_random = true,
             b"do" if is_first && previous != Some(&b'\'') && BLOCK.is_match(rest) => {
@@ -142,7 +142,7 @@ impl Findings {
         }
     }
 
-    fn call(&mut self, access: Access, rest: &[u8]) {
+    fn scan_call(&mut self, access: Access, rest: &[u8]) {
         let argument = ARGUMENT.captures(rest);
         let group = |first: usize| argument.as_ref().and_then(|found| found.get(first).or_else(|| found.get(first + 2)));
         if let Some(name) = group(1) {
@@ -156,7 +156,7 @@ impl Findings {
     }
 
     /// `text` follows `SET`, `RESET` or `SHOW`.
-    fn statement(&mut self, mut access: Access, text: &[u8]) {
+    fn scan_statement(&mut self, mut access: Access, text: &[u8]) {
         let mut rest = text;
         let mut name = take_name(&mut rest);
         while matches!(&name[..], b"local" | b"session") {
@@ -165,19 +165,19 @@ impl Findings {
         }
         self.add(access, &name);
         self.seeds_random |= name == b"seed" && access != Access::Read;
-        let is_cut = rest.is_empty() && text.len() == LOOKAHEAD;
+        let is_truncated = rest.is_empty() && text.len() == LOOKAHEAD;
         let is_continued =
             matches!(rest, [b'%', ..]) || rest.strip_prefix(b"'").is_some_and(|rest| rest.trim_ascii_start().starts_with(b"||"));
-        if access == Access::Read && (is_cut || is_continued) || self.is_program && is_continued && name.contains(&b'.') {
+        if access == Access::Read && (is_truncated || is_continued) || self.is_program && is_continued && name.contains(&b'.') {
             self.names.add_computed(access, &name);
         }
-        self.names.has_hidden_writes |= is_cut;
+        self.names.has_hidden_writes |= is_truncated;
     }
 }
 
-/// Whatever looks like the name of a custom setting.
+/// Finds everything that looks like the name of a custom setting.
 pub(super) fn dotted_names(text: &[u8]) -> impl Iterator<Item = &[u8]> {
-    DOTTED.find_iter(text).map(|name| name.as_bytes())
+    DOTTED_NAME.find_iter(text).map(|name| name.as_bytes())
 }
 
 fn may_have_arguments(text: &[u8]) -> bool {
@@ -187,13 +187,14 @@ fn may_have_arguments(text: &[u8]) -> bool {
     rest.first().map_or(text.len() == LOOKAHEAD, |next| matches!(next, b'(' | b'\''))
 }
 
-/// Whether no statement can begin after `before`.
+/// Whether `before` ends in an identifier, so that no statement can begin here.
 fn follows_a_name(before: &[u8]) -> bool {
     let line = before.trim_ascii_end().rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
     let word = line.strip_suffix(b"\"").unwrap_or(line).rsplit(|byte| !is_name_byte(byte)).next().unwrap_or_default();
-    let begins = ["", "begin", "then", "else", "loop"].iter().any(|keyword| word.eq_ignore_ascii_case(keyword.as_bytes()));
+    let starts_statement =
+        ["", "begin", "then", "else", "loop"].iter().any(|keyword| word.eq_ignore_ascii_case(keyword.as_bytes()));
     let may_be_comment = line.len() > LOOKAHEAD / 2 || line.windows(2).any(|pair| pair == b"--");
-    !begins && !may_be_comment && !word.contains(&b'$')
+    !starts_statement && !may_be_comment && !word.contains(&b'$')
 }
 
 /// Takes identifiers that are joined by dots, and the white space around them.
@@ -236,7 +237,7 @@ fn skip_space(rest: &mut &[u8]) {
 mod tests {
     use super::*;
 
-    /// The names in a function's body, and whether it may make other settings.
+    /// The setting names in a function's body, and whether it may assign other settings.
     fn scan(sql: &str) -> (Vec<String>, bool) {
         let names = Findings::of(sql.as_bytes(), true).unbound().names;
         let has_others = !matches!(names.check(&[]), Ok(None));
@@ -244,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_declared_name_vouches_only_for_its_prefix() {
+    fn declared_name_covers_only_its_prefix() {
         for setter in ["set_config('app.' || key, value, false)", "set_config(key, value, false)", "EXECUTE statement"] {
             let names = Findings::of(format!("{setter}; current_setting('app.' || key)").as_bytes(), true).names;
             assert!(names.check(&["app.tenant".to_owned()]).is_ok(), "{setter}");
@@ -253,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_column_is_not_taken_for_a_setting() {
+    fn column_is_not_mistaken_for_a_setting() {
         let changes = |sql: &str| Findings::of(sql.as_bytes(), false).changes != 0;
         assert!(!changes("UPDATE \"users\"\nSET role = 1"));
         assert!(changes("-- update users\nSET role = a") && changes("DO $$BEGIN SET ROLE a; END$$"));
@@ -278,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn computed_names_are_noticed() {
+    fn computed_names_are_detected() {
         for sql in [
             "SELECT set_config('app.' || key, value, false)",
             "SELECT set_config('app.a' || key, ', true)', false)",
@@ -295,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn ordinary_statements_have_none() {
+    fn ordinary_statements_have_no_custom_settings() {
         for sql in [
             "UPDATE t SET a = t.b",
             "SELECT set_config('search_path', '', false)",

@@ -43,15 +43,15 @@ impl ScramServer {
     pub fn new(initial: &[u8], binding: Option<&[u8]>, own_nonce: &str, salt: &str) -> Option<Self> {
         let (mechanism, rest) = split_string(initial);
         let (flag, client_first) = str::from_utf8(rest.get(4..)?).ok()?.split_once(",,")?;
-        // `y` says that the client saw no offer of channel binding. If there was one, it has been removed on the way.
-        let bound = match (str::from_utf8(mechanism).ok()?, flag, binding) {
+        // `y` means that the client saw no offer of channel binding. If the proxy made one, it was stripped in transit.
+        let binding_data = match (str::from_utf8(mechanism).ok()?, flag, binding) {
             (SCRAM_SHA_256_PLUS, "p=tls-server-end-point", Some(binding)) => binding,
             (SCRAM_SHA_256, "n", _) | (SCRAM_SHA_256, "y", None) => &[],
             _ => return None,
         };
         let nonce = format!("r={}{own_nonce}", client_first.split(',').nth(1)?.strip_prefix("r=")?);
         Some(Self {
-            expected: format!("c={},{nonce}", STANDARD.encode([flag.as_bytes(), b",,", bound].concat())),
+            expected: format!("c={},{nonce}", STANDARD.encode([flag.as_bytes(), b",,", binding_data].concat())),
             client_first: client_first.to_owned(),
             server_first: format!("{nonce},{salt}"),
         })
@@ -66,7 +66,7 @@ impl ScramServer {
 }
 
 impl ScramClient {
-    pub(super) fn first(own_nonce: &str) -> String {
+    pub(super) fn first_message(own_nonce: &str) -> String {
         format!("n,,n=,r={own_nonce}")
     }
 
@@ -81,7 +81,7 @@ impl ScramClient {
         })
     }
 
-    pub(super) fn last(&self, client_key: &[u8]) -> String {
+    pub(super) fn final_message(&self, client_key: &[u8]) -> String {
         format!("{},p={}", self.client_final, STANDARD.encode(Method::Scram.respond(client_key, self.auth_message.as_bytes())))
     }
 }

@@ -50,7 +50,7 @@ impl Startup {
 pub(super) async fn negotiate(shared: &Shared, client: &mut Peer) -> Result<(Bytes, Option<Vec<u8>>)> {
     let mut first = [0];
     client.plain_socket().ok_or(Cause::Protocol)?.peek(&mut first).await.map_err(|_| Error::ClientGone)?;
-    // As with `sslnegotiation=direct`.
+    // A client with `sslnegotiation=direct` starts with the TLS handshake.
     if first != [TLS_HANDSHAKE] {
         let mut packet = read(client).await?;
         if packet[..] == GSS_REQUEST {

@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use super::batch::{Batch, OWN_STATEMENT, Replies, Row, TRUE, columns};
 use super::catalog::Catalog;
 use super::custom_settings::{Access, Readable};
-use super::parse_context::RIGHTS;
+use super::parse_context::PRIVILEGES;
 use super::wire::{HEADER, NOT_YET_DEFINED, Parameters, split_string};
 use super::{Postgres, PostgresTracker};
 use crate::error::{Cause, Error, Result, malformed};
@@ -23,8 +23,8 @@ const OBSTACLES: &str = "SELECT \
     EXISTS (SELECT FROM pg_catalog.pg_prepared_statement() WHERE from_sql AND statement ~ ';[[:space:]]*[^[:space:]]')";
 const OBSTACLE_CAUSES: [Cause; 5] = [Cause::Lock, Cause::TemporaryTable, Cause::Listen, Cause::Cursor, Cause::PreparedStatement];
 
-/// Name, value, and whether the session has set it. The order is that of the restore: the encoding applies to later values,
-/// and a role may lack the right to make a setting. Defaults of the role are included, since they may have changed.
+/// Name, value, and whether the session has set it. Rows are in restore order: the encoding applies to later values, and a role
+/// may lack the privilege to assign a setting. The role's defaults are included, since they may have changed.
 const SETTINGS: &str = "WITH listed AS (SELECT name, source, context FROM pg_catalog.pg_show_all_settings()) \
     SELECT name, pg_catalog.current_setting(name, true), explicit FROM ( \
         SELECT name, source OPERATOR(pg_catalog.=) 'session' AS explicit FROM listed \
@@ -43,7 +43,7 @@ const SET: &str = "SELECT pg_catalog.set_config($1, $2, false)";
 const SET_IF_DIFFERENT: &str = "SELECT pg_catalog.set_config($1, $2, false) WHERE (pg_catalog.current_setting($1, true) OPERATOR(pg_catalog.=) $2) IS NOT TRUE";
 const READ_BACK: &str = "SELECT pg_catalog.current_setting(name, true) FROM pg_catalog.string_to_table($1, ',') name";
 
-/// What a session that can move takes along.
+/// What to copy to the new server for a movable session.
 pub(super) struct Plan {
     custom_settings: Vec<Vec<u8>>,
     readable: Option<Readable>,
@@ -79,7 +79,7 @@ impl Postgres {
         replies
     }
 
-    pub(super) async fn check_movable(&mut self, relay: &mut Relay, occasion: u64) -> Result<Plan> {
+    pub(super) async fn check_movable(&mut self, relay: &mut Relay, round: u64) -> Result<Plan> {
         if let Some(cause) = self.credential.as_ref().map_or(Some(Cause::Login), |_| self.tracker.unmovable) {
             return Err(Error::Unmovable(cause));
         }
@@ -93,7 +93,7 @@ impl Postgres {
             return Err(Error::Unmovable(cause));
         }
         let statements = statements.into_iter().map(Statement::parse).collect::<Result<_, _>>()?;
-        let cached = self.shared.postgres.catalog.entry(occasion, &self.startup.user, &self.startup.database);
+        let cached = self.shared.postgres.catalog.entry(round, &self.startup.user, &self.startup.database);
         let catalog = cached.get_or_try_init(|| self.read_catalog(relay)).await?;
         if (catalog.catches_sequence_error || self.tracker.ledger.catches_sequence_error) && self.has_used_sequence(relay).await?
         {
@@ -105,7 +105,7 @@ impl Postgres {
     async fn read_catalog(&mut self, relay: &mut Relay) -> Result<Catalog> {
         let catalog = Catalog::parse(self.run(relay, Catalog::request()?).await?.results)?;
         if matches!(catalog.names.check(&self.shared.args.custom_setting), Err(Cause::ComputedSetting)) {
-            let functions = &catalog.computing;
+            let functions = &catalog.dynamic_functions;
             tracing::warn!(?functions, "Sessions cannot move until --custom-setting lists the settings that these functions use");
         }
         Ok(catalog)
@@ -156,7 +156,7 @@ impl Plan {
             return Err(Cause::Setting);
         }
         let readable = names.check(declared)?;
-        let by_functions = catalog.changes | if names.may_write_any() { RIGHTS } else { 0 };
+        let by_functions = catalog.changes | if names.may_write_any() { PRIVILEGES } else { 0 };
         let is_unchanged = |sql: &[u8], is_named| ledger.context.is_unchanged(sql, is_named, by_functions, catalog.has_domains);
         for Statement { sql, from_sql, .. } in &statements {
             if !is_unchanged(sql, true) || *from_sql && !ledger.context.has_seen(sql) {
@@ -176,13 +176,13 @@ impl State {
         parameters: &mut Parameters,
         tracker: &mut PostgresTracker,
     ) -> Result<()> {
-        let unseen = &mut BytesMut::new();
-        let restored = self.settings_batch()?.run(server, parameters, unseen).await?.results.pop().unwrap_or_default();
+        let discarded = &mut BytesMut::new();
+        let restored = self.settings_batch()?.run(server, parameters, discarded).await?.results.pop().unwrap_or_default();
         if !restored.iter().flatten().eq(self.settings.iter().map(|setting| &setting.value)) {
             return Err(Cause::Setting.into());
         }
         if !self.plan.statements.is_empty()
-            && self.statements_batch()?.run(server, parameters, unseen).await?.descriptions != self.descriptions
+            && self.statements_batch()?.run(server, parameters, discarded).await?.descriptions != self.descriptions
         {
             return Err(Cause::PreparedStatement.into());
         }
@@ -190,13 +190,13 @@ impl State {
         if has_unnamed {
             let mut batch = Batch::read_only()?;
             batch.push(tracker.unnamed_statement());
-            match batch.run(server, parameters, unseen).await {
-                // It is usually a leftover, so the session is closed only if it uses it.
+            match batch.run(server, parameters, discarded).await {
+                // The unnamed statement is usually a leftover, so the session is closed only if the client uses it.
                 Err(Error::Rejected { .. }) => has_unnamed = false,
                 result => drop(result?),
             }
         }
-        tracker.moved(has_unnamed, self.plan.readable.as_ref());
+        tracker.on_moved(has_unnamed, self.plan.readable.as_ref());
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! Follows a PostgreSQL session. It changes no byte.
+//! Tracks a PostgreSQL session without modifying its messages.
 //!
 //! The server answers each `Query`, `FunctionCall` and `Sync` with one `ReadyForQuery`. The session is at a boundary when all
 //! have been answered. Counting one too many only keeps a session from moving.
@@ -13,14 +13,13 @@ use super::scan::{Findings, dotted_names};
 use super::startup::Startup;
 use super::wire::{HEADER, NOT_YET_DEFINED, Parameters, error_field, header, request, split_string, sqlstate};
 use crate::error::Cause;
-use crate::tracker::{Gate, HEAD_MAX, Phase, Tracker, Window, pass};
+use crate::tracker::{Gate, HEAD_MAX, Phase, Tracker, Window, forward};
 
-/// A longer unnamed statement is forgotten once it has been bound. Drivers parse it again for each use.
+/// A longer unnamed statement is discarded once it has been bound. Drivers parse it again for each use.
 const UNNAMED_KEPT_MAX: usize = 8 << 10;
 /// The server ignores the rest of a statement's name.
 const NAME_MAX: usize = 63;
 
-/// See the module's documentation.
 #[derive(Default)]
 pub struct PostgresTracker {
     /// What is left of the current message in each direction.
@@ -30,16 +29,16 @@ pub struct PostgresTracker {
     unanswered: usize,
     /// Messages of the extended protocol have been sent since the last `Sync`.
     unsynced: bool,
-    /// One of them is an `Execute`.
+    /// One of the unsynced messages is an `Execute`.
     has_executed: bool,
     in_transaction: bool,
     copy: CopyIn,
-    /// Overrides the phase for good.
+    /// Permanently overrides the phase.
     final_phase: Option<Phase>,
     follow_ups: u8,
     /// The last `Parse` of the unnamed statement, which the server does not list.
     unnamed: Vec<u8>,
-    /// The client may believe in an unnamed statement that stayed on the old server.
+    /// The client may still rely on an unnamed statement that was not restored on the new server.
     lost_unnamed: bool,
     unconfirmed_parses: usize,
     /// Part of the running request may be committed even if it fails.
@@ -65,16 +64,16 @@ impl PostgresTracker {
         tracker
     }
 
-    /// A whole `Parse` message, or nothing.
+    /// The whole `Parse` message, or an empty slice.
     pub(super) fn unnamed_statement(&self) -> &[u8] {
         &self.unnamed
     }
 
-    pub(super) fn moved(&mut self, has_unnamed: bool, readable: Option<&Readable>) {
+    pub(super) fn on_moved(&mut self, has_unnamed: bool, readable: Option<&Readable>) {
         if !has_unnamed {
             (self.lost_unnamed, self.unnamed) = (true, Vec::new());
         }
-        self.ledger.moved(readable);
+        self.ledger.on_moved(readable);
     }
 
     fn admits(&mut self, tag: u8, body: &[u8], gate: Gate) -> bool {
@@ -107,7 +106,7 @@ impl PostgresTracker {
         Ok(())
     }
 
-    /// Notes the state that the server cannot be asked for. `message` may be only the start of one.
+    /// Records state that cannot be queried from the server. `message` may be truncated.
     fn inspect_request(&mut self, tag: u8, message: &[u8], is_whole: bool) -> Result<(), Cause> {
         let body = &message[HEADER..];
         if !is_whole && matches!(tag, request::QUERY | request::PARSE) {
@@ -154,17 +153,17 @@ impl PostgresTracker {
     }
 
     /// `Parse` and `Bind` commit nothing, so the client may be told that its request did not run.
-    fn refused(&mut self) {
+    fn on_refused(&mut self) {
         if self.unanswered == 0 && self.reply_left == 0 && !self.has_executed {
             self.unsynced = false;
         }
     }
 
-    /// The old server may have had the value. The client gets a retryable error in place of this one, unless something else
-    /// may have been committed: by a later request, an earlier statement, or the procedure that has failed.
-    fn lost_sequence_value(&mut self, error: &[u8]) -> Cause {
-        let is_alone = self.unanswered + usize::from(self.unsynced) == 1 && !self.may_have_committed;
-        if is_alone && (self.in_transaction || error_field(error, b'W').is_empty()) {
+    /// Handles a failed `currval` or `lastval`, whose value may have been lost in a move. The client gets a retryable error
+    /// instead, unless something may have been committed by a later request, an earlier statement, or the failed procedure.
+    fn on_lost_sequence(&mut self, error: &[u8]) -> Cause {
+        let is_only_request = self.unanswered + usize::from(self.unsynced) == 1 && !self.may_have_committed;
+        if is_only_request && (self.in_transaction || error_field(error, b'W').is_empty()) {
             self.final_phase = Some(Phase::InTransaction);
         }
         Cause::PreviousResult
@@ -172,7 +171,7 @@ impl PostgresTracker {
 
     fn inspect_reply(&mut self, tag: u8, body: &[u8]) -> Result<(), Cause> {
         match tag {
-            reply::READY_FOR_QUERY_TAG => self.ready(body != b"I"),
+            reply::READY_FOR_QUERY_TAG => self.on_ready(body != b"I"),
             reply::PARSE_COMPLETE_TAG => self.unconfirmed_parses = self.unconfirmed_parses.saturating_sub(1),
             reply::COPY_IN_RESPONSE_TAG if !self.copy.sent_early => {
                 let ignored = std::mem::take(&mut self.copy.syncs_since_execute);
@@ -181,11 +180,11 @@ impl PostgresTracker {
                 self.copy.active = true;
             }
             reply::ERROR_RESPONSE_TAG if self.ledger.has_moved && lacks_sequence_value(body) => {
-                return Err(self.lost_sequence_value(body));
+                return Err(self.on_lost_sequence(body));
             }
             reply::ERROR_RESPONSE_TAG => self.copy.active = false,
             reply::PARAMETER_STATUS_TAG => {
-                self.parameters.note(body)?;
+                self.parameters.record(body)?;
                 self.ledger.context.change(group_of(split_string(body).0));
             }
             reply::COMMAND_COMPLETE_TAG => match body {
@@ -199,7 +198,7 @@ impl PostgresTracker {
         Ok(())
     }
 
-    fn ready(&mut self, in_transaction: bool) {
+    fn on_ready(&mut self, in_transaction: bool) {
         match self.unanswered.checked_sub(1) {
             Some(left) => self.unanswered = left,
             None => self.unmovable = Some(Cause::UnknownState),
@@ -224,12 +223,12 @@ impl Tracker for PostgresTracker {
                 if !self.admits(tag, &head[HEADER..], gate) {
                     break;
                 }
-                self.inspect_request(tag, head, head.len() == size).inspect_err(|_| self.refused())?;
+                self.inspect_request(tag, head, head.len() == size).inspect_err(|_| self.on_refused())?;
                 self.count_request(tag)?;
                 self.has_executed = self.unsynced && (self.has_executed || tag == request::EXECUTE);
                 self.request_left = size;
             }
-            let piece = pass(&mut self.request_left, input, output);
+            let piece = forward(&mut self.request_left, input, output);
             if let Some(window) = &mut self.long_statement {
                 self.ledger.query(window.slide(piece), false)?;
                 self.long_statement.take_if(|_| self.request_left == 0);
@@ -242,18 +241,18 @@ impl Tracker for PostgresTracker {
         while !input.is_empty() {
             if self.reply_left == 0 {
                 let Some((tag, size)) = header(input)? else { break };
-                let is_read = matches!(
+                let needs_body = matches!(
                     tag,
                     reply::READY_FOR_QUERY_TAG
                         | reply::PARAMETER_STATUS_TAG
                         | reply::COMMAND_COMPLETE_TAG
                         | reply::ERROR_RESPONSE_TAG
                 );
-                let Some(body) = input.get(HEADER..if is_read { size.min(HEAD_MAX) } else { HEADER }) else { break };
+                let Some(body) = input.get(HEADER..if needs_body { size.min(HEAD_MAX) } else { HEADER }) else { break };
                 self.inspect_reply(tag, body)?;
                 self.reply_left = size;
             }
-            pass(&mut self.reply_left, input, output);
+            forward(&mut self.reply_left, input, output);
         }
         Ok(())
     }

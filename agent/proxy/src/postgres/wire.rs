@@ -58,7 +58,7 @@ pub(super) fn error_field(body: &[u8], kind: u8) -> &[u8] {
     body.split(|byte| *byte == 0).find_map(|field| field.strip_prefix(&[kind])).unwrap_or_default()
 }
 
-/// 0 if it is not such a number.
+/// Returns 0 if the SQLSTATE is not a number that fits.
 pub(super) fn sqlstate(body: &[u8]) -> u16 {
     String::from_utf8_lossy(error_field(body, b'C')).parse().unwrap_or_default()
 }
@@ -107,7 +107,7 @@ impl Frame {
 }
 
 impl Parameters {
-    pub(super) fn note(&mut self, body: &[u8]) -> Result<(), Cause> {
+    pub(super) fn record(&mut self, body: &[u8]) -> Result<(), Cause> {
         let (name, rest) = split_string(body);
         self.0.insert(name.to_vec(), split_string(rest).0.to_vec());
         if self.0.len() > PARAMETERS_MAX { Err(Cause::Protocol) } else { Ok(()) }
@@ -121,7 +121,7 @@ impl Parameters {
         self.get("server_version").split(|byte| !byte.is_ascii_digit()).next()
     }
 
-    /// Takes the newer values, and tells the client those that have changed.
+    /// Applies the newer values, and sends the changed ones to the client.
     pub(super) fn update(&mut self, newer: Self, to_client: &mut BytesMut) {
         for (name, value) in newer.0 {
             if self.0.get(&name) != Some(&value) {

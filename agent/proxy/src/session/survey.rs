@@ -1,4 +1,4 @@
-//! A session's answer to `regentctl switchover --dry-run`.
+//! Reports whether a session could move, for `regentctl switchover --dry-run`.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::shared::Survey;
 use crate::tracker::{Gate, Phase};
 
 /// A client that keeps its pipeline full looks like one long transaction until the gate closes.
-const SHORTEST_WAIT: Duration = Duration::from_millis(200);
+const MIN_WAIT: Duration = Duration::from_millis(200);
 
 impl<P: Protocol> Session<'_, P> {
     pub(super) async fn answer_survey(&mut self, survey: Survey) -> Result<()> {
@@ -25,18 +25,18 @@ impl<P: Protocol> Session<'_, P> {
         Ok(())
     }
 
-    async fn could_move(&mut self, occasion: u64) -> Result<Result<(), Cause>> {
+    async fn could_move(&mut self, round: u64) -> Result<Result<(), Cause>> {
         if self.phase() == Phase::Replication {
             return Ok(Err(Cause::Replication));
         }
         let age = self.relay.busy_since.map(|since| since.elapsed()).unwrap_or_default();
-        match timeout(DRAIN_BUDGET.saturating_sub(age).max(SHORTEST_WAIT), self.relay_until(Gate::FinishTransaction)).await {
+        match timeout(DRAIN_BUDGET.saturating_sub(age).max(MIN_WAIT), self.relay_until(Gate::FinishTransaction)).await {
             Ok(reached) => reached?,
             Err(_) => return Ok(Err(Cause::Transaction)),
         }
         self.protocol.set_held(true);
-        let inspected = timeout(self.shared.args.hold_timeout, self.protocol.inspect(&mut self.relay, occasion)).await;
+        let inspected = timeout(self.shared.args.hold_timeout, self.protocol.inspect(&mut self.relay, round)).await;
         self.protocol.set_held(false);
-        self.verdict(inspected.map_err(|_| Cause::UnknownState)?)
+        self.classify(inspected.map_err(|_| Cause::UnknownState)?)
     }
 }

@@ -18,9 +18,9 @@ use crate::topology::Drain;
 use crate::tracker::{Gate, Phase, Tracker as _};
 
 /// How long to wait for a request that belongs with the previous one.
-const NEXT_REQUEST: Duration = Duration::from_millis(50);
+const FOLLOW_UP_WAIT: Duration = Duration::from_millis(50);
 /// Long transactions are held this long before the demotion, so that it interrupts no request.
-const MARGIN: Duration = Duration::from_millis(100);
+const HOLD_MARGIN: Duration = Duration::from_millis(100);
 /// Idle sessions log in at random times in this range, after the busy ones.
 const IDLE_DELAY_MS: std::ops::Range<u64> = 1000..4000;
 
@@ -65,8 +65,9 @@ impl<P: Protocol> Session<'_, P> {
                 return Ok(Some(Err(Cause::Transaction)));
             }
             let state = self.capture(drain).await?;
-            let may_pass = state.as_ref().is_err_and(|cause| cause.may_pass()) && drain.began.elapsed() < drain.budget / 2;
-            if !may_pass || !self.has_request_within(NEXT_REQUEST * 4).await? {
+            let is_transient =
+                state.as_ref().is_err_and(|cause| cause.is_transient()) && drain.started.elapsed() < drain.budget / 2;
+            if !is_transient || !self.has_request_within(FOLLOW_UP_WAIT * 4).await? {
                 return Ok(Some(state));
             }
             Box::pin(self.protocol.resume()).await;
@@ -78,12 +79,12 @@ impl<P: Protocol> Session<'_, P> {
     async fn capture(&mut self, drain: Drain) -> Result<Result<P::State, Cause>> {
         let shared = self.shared;
         let captured = timeout(shared.args.hold_timeout, async {
-            // The limit ends with the drain, so that blocked queries cannot keep other sessions waiting.
-            let _permit = timeout_at(drain.began + drain.budget, shared.captures.acquire()).await;
+            // The concurrency limit ends with the drain, so that blocked queries cannot keep other sessions waiting.
+            let _permit = timeout_at(drain.started + drain.budget, shared.captures.acquire()).await;
             Box::pin(self.protocol.capture(&mut self.relay, drain.id)).await
         })
         .await;
-        self.verdict(captured.map_err(|_| Cause::UnknownState)?)
+        self.classify(captured.map_err(|_| Cause::UnknownState)?)
     }
 
     async fn finish_transaction(&mut self, drain: Drain) -> Result<()> {
@@ -95,13 +96,13 @@ impl<P: Protocol> Session<'_, P> {
             self.relay_until(Gate::FinishTransaction).await?;
             while self.protocol.tracker().expects_follow_up()
                 && self.relay.client.input.is_empty()
-                && self.has_request_within(NEXT_REQUEST).await?
+                && self.has_request_within(FOLLOW_UP_WAIT).await?
             {
                 self.relay_until(Gate::FinishTransaction).await?;
             }
             Ok(())
         };
-        match timeout_at(drain.began + drain.budget.saturating_sub(MARGIN), finishing).await {
+        match timeout_at(drain.started + drain.budget.saturating_sub(HOLD_MARGIN), finishing).await {
             Ok(finished) => finished,
             Err(_) => self.relay_until(Gate::FinishRequest).await,
         }
@@ -111,7 +112,7 @@ impl<P: Protocol> Session<'_, P> {
         timeout(time, self.relay.client.fill(1)).await.map_or(Ok(false), |read| read.map(|()| true))
     }
 
-    /// Waits for a primary. The session is attached again only if its connection still leads there.
+    /// Waits for a primary. The session is reattached only if its server is still the primary of the same epoch.
     async fn hold(&mut self, unmovable: Option<Cause>, deadline: Instant) -> Result<()> {
         let shared = self.shared;
         let _counted = Gauged::new(&shared.metrics.held);

@@ -38,13 +38,13 @@ fn draining(now: Instant) -> Topology {
 fn a_drain_expires_if_its_agent_dies() {
     let now = Instant::now();
     let mut topology = draining(now);
-    topology.lose("a");
+    topology.mark_unreachable("a");
     assert!(topology.route(now + Duration::from_secs(6)).target.is_none());
     assert!(topology.route(now + Duration::from_secs(7)).target.is_some());
 }
 
 #[test]
-fn a_refusal_ends_a_drain_and_a_delayed_view_does_not() {
+fn refused_demotion_ends_a_drain_but_a_stale_view_does_not() {
     let now = Instant::now();
     let mut topology = draining(now);
     assert_eq!(topology.observe(now, "alias", view(1, 1, 1)), []);
@@ -59,7 +59,7 @@ fn the_route_never_returns_to_an_older_epoch() {
     let mut topology = draining(now);
     topology.observe(now, "b", view(2, 2, 2));
     assert_eq!(topology.route(now).target.unwrap().address, "db2");
-    topology.lose("b");
+    topology.mark_unreachable("b");
     topology.observe(now, "a", view(1, 1, 3));
     assert_eq!(topology.route(now).target, None);
 }
@@ -67,6 +67,9 @@ fn the_route_never_returns_to_an_older_epoch() {
 #[test]
 fn sessions_continue_only_over_lossless_changes() {
     let route = |since: Option<u64>| Route { token: (1, Epoch(5)), lossless_since: since.map(Epoch), ..Route::default() };
-    assert_eq!([None, Some(3), Some(4)].map(|since| route(since).continues((1, Epoch(3)))), [None, Some(true), Some(false)]);
-    assert_eq!(route(Some(1)).continues((0, Epoch(4))), Some(false));
+    assert_eq!(
+        [None, Some(3), Some(4)].map(|since| route(since).is_lossless_since((1, Epoch(3)))),
+        [None, Some(true), Some(false)]
+    );
+    assert_eq!(route(Some(1)).is_lossless_since((0, Epoch(4))), Some(false));
 }

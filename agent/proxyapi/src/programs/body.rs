@@ -15,7 +15,7 @@ pub(super) struct Findings {
     /// Each name, and which of its effects would reach the program's caller.
     pub(super) names: HashMap<NameKey, u16>,
     pub(super) executes: bool,
-    /// The results that the program has replaced with its own on every path to this point.
+    /// The caller's results, such as `ROW_COUNT()`, that the program has overwritten on every path to this point.
     replaced: u16,
 }
 
@@ -30,14 +30,14 @@ pub(super) fn scan(body: &str) -> Findings {
     let mut statements = tokens.split(|token| *token == ";").peekable();
     while let Some(statement) = statements.next() {
         let begins_next = statements.peek().is_some_and(|next| next.starts_with(&["start", "transaction"]));
-        findings.effects |= findings.statement(statement) & if begins_next { !SETS_TRANSACTION } else { u16::MAX };
+        findings.effects |= findings.scan_statement(statement) & if begins_next { !SETS_TRANSACTION } else { u16::MAX };
     }
     findings
 }
 
 impl Findings {
     /// Returns the effects of the tokens between two semicolons.
-    fn statement(&mut self, tokens: &[&str]) -> u16 {
+    fn scan_statement(&mut self, tokens: &[&str]) -> u16 {
         let (mut effects, mut replaces, mut previous, mut calls) = (0, 0, "", false);
         let is_diagnostics = tokens.contains(&"diagnostics");
         for (index, &token) in tokens.iter().enumerate() {
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_reaches_the_caller_is_an_effect() {
+    fn only_effects_visible_to_the_caller_are_reported() {
         for (body, effects) in [
             ("SELECT ROW_COUNT()", ROW_COUNT),
             ("BEGIN UPDATE t SET a = 1; SELECT ROW_COUNT(), FOUND_ROWS(); END", FOUND_ROWS),

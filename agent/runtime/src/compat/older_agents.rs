@@ -7,23 +7,23 @@ use regent_core::Settings;
 
 use crate::shared::Shared;
 
-/// For a snapshot of some KiB, on a disk that has other things to do.
-const SNAPSHOT: Duration = Duration::from_secs(30);
+/// Enough for a Raft snapshot of a few KiB on a busy disk.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// No older agent can read settings that are not [plain](Settings::are_plain), wherever they stand in the log: once the cluster has gone back
-/// to plain ones, what came before is removed.
-pub(crate) fn can_read(shared: &Arc<Shared>, before: &Settings, now: &Settings) {
-    let dropped_tolerance = before.stall_tolerance_ms > 0 && now.stall_tolerance_ms == 0;
-    if dropped_tolerance || (!before.are_plain() && now.are_plain()) {
-        forget(shared);
+/// Compacts the Raft log when the settings become [compatible](Settings::are_plain) again. Older agents cannot read a log that
+/// contains incompatible settings anywhere.
+pub(crate) fn on_settings_change(shared: &Arc<Shared>, before: &Settings, after: &Settings) {
+    let dropped_tolerance = before.stall_tolerance_ms > 0 && after.stall_tolerance_ms == 0;
+    if dropped_tolerance || (!before.are_backward_compatible() && after.are_backward_compatible()) {
+        compact_log(shared);
     }
 }
 
 /// Compacts the Raft log, which removes the entries that older agents cannot read.
-pub(crate) fn forget(shared: &Arc<Shared>) {
+pub(crate) fn compact_log(shared: &Arc<Shared>) {
     let shared = Arc::clone(shared);
     tokio::spawn(async move {
-        match shared.consensus().forget_past(SNAPSHOT).await {
+        match shared.consensus().compact_log(SNAPSHOT_TIMEOUT).await {
             Ok(()) => tracing::info!("The Raft log is readable by older agents again"),
             Err(error) => {
                 tracing::warn!(error, "An older agent could not read this member's Raft log yet: restart this agent first")

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use regent_core::backup::BackupStatus;
-use regent_engine::Stored;
+use regent_engine::ArchivedLog;
 use regent_node::clock;
 use regent_node::state::backup_status;
 use tokio::time::Instant;
@@ -15,46 +15,42 @@ use crate::shared::Shared;
 use crate::tick;
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// For one small thing.
-const LIMIT: Duration = Duration::from_secs(5);
-/// Between two looks at what the backups have of the log.
-const KEEP: Duration = Duration::from_secs(10);
-/// Who has told nothing for so long makes no backups any more, ms.
-const LEFT: u64 = 24 * 3600 * 1000;
-
-// === impl Prober ===
+const TIMEOUT: Duration = Duration::from_secs(5);
+const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
+/// An archiver that has not reported for this long is considered gone.
+const ARCHIVER_EXPIRY_MS: u64 = 24 * 3600 * 1000;
 
 impl Prober {
-    /// Ends with the runtime.
-    pub(crate) async fn archive(self) {
-        let (mut kept, mut keeps): (Option<Instant>, _) = (None, true);
+    /// Runs until the agent exits.
+    pub(crate) async fn maintain_logs(self) {
+        let (mut last_check, mut is_retaining): (Option<Instant>, _) = (None, true);
         loop {
-            tick::rest(PERIOD).await;
+            tick::sleep(PERIOD).await;
             if !self.shared.server_up.load(Ordering::Relaxed) {
                 self.shared.conditions.archive(0, None);
                 continue;
             }
             if let Some(wal) = self.engine.wal_retention() {
-                match wal.tend_archive(self.shared.host(), LIMIT).await {
+                match wal.tend_archive(self.shared.host(), TIMEOUT).await {
                     Ok(archiving) => self.shared.conditions.archive(archiving.left_out, archiving.trouble.as_ref()),
                     Err(error) => tracing::debug!(%error, "Cannot read the WAL archive status"),
                 }
             }
-            if kept.is_none_or(|at| at.elapsed() >= KEEP) {
-                kept = Some(Instant::now());
-                keeps = self.keep_log(keeps).await;
+            if last_check.is_none_or(|at| at.elapsed() >= RETENTION_INTERVAL) {
+                last_check = Some(Instant::now());
+                is_retaining = self.update_retention(is_retaining).await;
             }
         }
     }
 
-    /// Whether the server keeps anything for the backups now, or may: where there are none it is asked no more.
-    async fn keep_log(&self, keeps: bool) -> bool {
-        let stored = archived(&self.shared).await;
-        if stored.is_none() && !keeps {
+    /// Returns whether the server may be retaining logs for the archiver. Without backups, it is no longer queried.
+    async fn update_retention(&self, is_retaining: bool) -> bool {
+        let progress = archived(&self.shared).await;
+        if progress.is_none() && !is_retaining {
             return false;
         }
-        match self.engine.keep_log(stored.as_ref(), LIMIT).await {
-            Ok(()) => stored.is_some(),
+        match self.engine.keep_log(progress.as_ref(), TIMEOUT).await {
+            Ok(()) => progress.is_some(),
             Err(error) => {
                 tracing::debug!(%error, "Postponed the check of WAL or binlog retention");
                 true
@@ -64,20 +60,20 @@ impl Prober {
 }
 
 /// How far the archive reaches, as this member's archiver has last reported it.
-pub(crate) async fn archived(shared: &Shared) -> Option<Stored> {
+pub(crate) async fn archived(shared: &Shared) -> Option<ArchivedLog> {
     let exchange = shared.exchange.clone();
-    let told = tokio::task::spawn_blocking(move || backup_status::read(&exchange)).await.ok().flatten();
-    let room = shared.volume.borrow().map(|volume| volume.free_bytes);
-    stored(told?, clock::wall_ms(), room)
+    let status = tokio::task::spawn_blocking(move || backup_status::read(&exchange)).await.ok().flatten();
+    let free_space = shared.volume.borrow().map(|volume| volume.free_bytes);
+    archive_progress(status?, clock::wall_ms(), free_space)
 }
 
-/// `None`: nobody makes backups, or they have nothing yet.
-fn stored(told: BackupStatus, now: u64, room: Option<u64>) -> Option<Stored> {
-    let BackupStatus { stored, stored_ms, at_ms, log_room, .. } = told;
-    // The log may lie on a volume of its own.
-    let room = room.into_iter().chain(log_room).min();
+/// `None` if no archiver is active, or nothing is archived yet.
+fn archive_progress(status: BackupStatus, now: u64, free_space: Option<u64>) -> Option<ArchivedLog> {
+    let BackupStatus { stored, stored_ms, at_ms, log_room, .. } = status;
+    // The WAL or binlog may be on a separate volume.
+    let free_space = free_space.into_iter().chain(log_room).min();
     let age = Duration::from_millis(now.saturating_sub(stored_ms?));
-    (now.saturating_sub(at_ms) < LEFT).then_some(Stored { position: stored?, age, room })
+    (now.saturating_sub(at_ms) < ARCHIVER_EXPIRY_MS).then_some(ArchivedLog { position: stored?, age, room: free_space })
 }
 
 #[cfg(test)]
@@ -87,15 +83,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_kept_for_a_process_that_is_gone_for_good() {
-        let told = |at_ms| BackupStatus {
+    fn nothing_is_retained_for_an_expired_archiver() {
+        let status = |at_ms| BackupStatus {
             at_ms,
             stored: Some(Position::empty(EngineKind::Postgres)),
             stored_ms: Some(1000),
             ..BackupStatus::default()
         };
-        assert_eq!(stored(told(2000), 3000, None).map(|stored| stored.age), Some(Duration::from_secs(2)));
-        assert_eq!(stored(told(2000), 2000 + LEFT, None), None);
-        assert_eq!(stored(BackupStatus { stored: None, ..told(2000) }, 3000, None), None);
+        assert_eq!(archive_progress(status(2000), 3000, None).map(|stored| stored.age), Some(Duration::from_secs(2)));
+        assert_eq!(archive_progress(status(2000), 2000 + ARCHIVER_EXPIRY_MS, None), None);
+        assert_eq!(archive_progress(BackupStatus { stored: None, ..status(2000) }, 3000, None), None);
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use regent_api::{ActError, Cut};
+use regent_api::{ActError, BarrierRequest};
 use regent_core::Position;
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::view::ClusterView;
@@ -14,175 +14,172 @@ use regent_engine::traits::DatabaseEngine;
 use regent_node::clock;
 use regent_node::state::backup_history;
 use regent_node::state::snapshot_marks::{FILES, Mark};
-use regent_supervisor::protocol::{Ask, FileContent};
+use regent_supervisor::protocol::{FileContent, Rpc};
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::shared::Shared;
 
-/// What a server writes before is not replayed by its copy. It goes on writing if that takes longer.
-const CHECKPOINT: Duration = Duration::from_secs(3);
-/// Until a replica has applied what the primary had acknowledged.
-const CATCH_UP: Duration = Duration::from_secs(5);
-/// One question, or one write.
-const SHORT: Duration = Duration::from_secs(2);
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(50);
-/// Between two marks. The supervisor does one such thing at a time, and others wait for their turn, too.
-const EACH: Duration = Duration::from_secs(1);
-/// Nobody has said that the snapshot was cut.
-const LONGEST: Duration = Duration::from_secs(300);
+/// A checkpoint shortens the copy's crash recovery. After this time it continues in the background.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time for a replica to apply what the primary has acknowledged.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The supervisor runs one job at a time, so marker writes must leave time for others.
+const MARKER_INTERVAL: Duration = Duration::from_secs(1);
+/// Marking stops if the snapshot is not confirmed within this.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The marks that are being written.
 #[derive(Default)]
 pub(crate) struct SnapshotBarrier {
     engine: OnceLock<Arc<dyn DatabaseEngine>>,
-    turn: Mutex<MarkerOwner>,
+    owner: Mutex<MarkerOwner>,
 }
 
-/// Whose marks they are.
+/// The request for which markers are being written.
 #[derive(Default)]
 struct MarkerOwner {
-    /// Counts the requests: who writes for an older one ends.
-    number: u64,
-    /// The snapshot's identity.
+    /// Increases with each request, which ends the writers of older ones.
+    seq: u64,
+    /// The snapshot ID.
     id: String,
 }
 
-/// What every mark says again.
-struct Marker {
+struct MarkerWriter {
     mark: Mark,
-    /// The primary's clock, ms since 1970, and when it was that.
+    /// The primary's Unix time in ms, and the local instant at which it was read.
     clock: (u64, Instant),
 }
 
-/// For a member with a server.
-pub(crate) fn keep(shared: &Shared, engine: &Arc<dyn DatabaseEngine>) {
-    let _first = shared.cutting.engine.set(Arc::clone(engine));
+/// Not called on a witness.
+pub(crate) fn init(shared: &Shared, engine: &Arc<dyn DatabaseEngine>) {
+    let _once = shared.barrier.engine.set(Arc::clone(engine));
 }
 
-/// Marks the volume, or stops it.
-pub(crate) async fn ask(shared: &Arc<Shared>, cluster: &ClusterView, wish: &Cut) -> Result<Value, ActError> {
-    let good = |c: char| c.is_ascii_alphanumeric() || c == '-';
-    if wish.id.is_empty() || wish.id.len() > 64 || !wish.id.chars().all(good) {
+/// Starts or stops marking the volume.
+pub(crate) async fn handle(shared: &Arc<Shared>, cluster: &ClusterView, request: &BarrierRequest) -> Result<Value, ActError> {
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || c == '-';
+    if request.id.is_empty() || request.id.len() > 64 || !request.id.chars().all(is_valid) {
         return Err(ActError::Invalid("id: use at most 64 letters, digits and '-'".to_owned()));
     }
-    if wish.over {
-        let mut turn = shared.cutting.turn.lock().await;
-        // Late, and the next one has begun. An agent that was started since knows of none.
-        if !turn.id.is_empty() && turn.id != wish.id {
+    if request.over {
+        let mut owner = shared.barrier.owner.lock().await;
+        // Ignores a late confirmation if the next snapshot has started. After an agent restart, the ID is empty.
+        if !owner.id.is_empty() && owner.id != request.id {
             return Ok(json!({ "result": "the volume is marked for another snapshot" }));
         }
-        turn.number += 1;
-        put(shared, String::new()).await.map_err(ActError::Unavailable)?;
+        owner.seq += 1;
+        write_markers(shared, String::new()).await.map_err(ActError::Unavailable)?;
         return Ok(json!({ "result": "the volume is no longer marked" }));
     }
-    let Some(engine) = shared.cutting.engine.get().filter(|_| shared.server_up.load(Relaxed)) else {
+    let Some(engine) = shared.barrier.engine.get().filter(|_| shared.server_up.load(Relaxed)) else {
         return Err(ActError::Conflict("no database server runs on this member: use another member".to_owned()));
     };
     // A checkpoint that takes longer, or fails, costs the copy's first start some seconds.
-    let _late = engine.prepare_stop(CHECKPOINT).await;
-    let caught_up = timeout(CATCH_UP, catch_up(shared, engine.as_ref())).await;
-    let (held, clock) = caught_up.map_err(|_| {
-        let words = "this member lacks recently acknowledged writes, or knows no primary: try again, or use another member";
-        ActError::Conflict(words.to_owned())
+    let _best_effort = engine.prepare_stop(CHECKPOINT_TIMEOUT).await;
+    let caught_up = timeout(CATCH_UP_TIMEOUT, catch_up(shared, engine.as_ref())).await;
+    let (position, clock) = caught_up.map_err(|_| {
+        let message = "this member lacks recently acknowledged writes, or knows no primary: try again, or use another member";
+        ActError::Conflict(message.to_owned())
     })?;
     let me = cluster.members.iter().find(|member| member.id == shared.me);
     let mark = Mark {
-        id: wish.id.clone(),
+        id: request.id.clone(),
         count: 0,
         at_ms: 0,
         cluster: cluster.name.clone(),
         founding: backup_history::current(&shared.exchange, &cluster.cluster_id, cluster.life),
         version: me.map(|me| me.version.clone()).unwrap_or_default(),
-        held,
+        held: position,
     };
-    let mut marker = Marker { mark, clock };
-    let mut turn = shared.cutting.turn.lock().await;
-    *turn = MarkerOwner { number: turn.number + 1, id: wish.id.clone() };
-    marker.write(shared).await.map_err(ActError::Unavailable)?;
-    tokio::spawn(marker.go_on(Arc::clone(shared), turn.number));
-    Ok(json!({ "result": format!("the volume is marked for {} s: take the snapshot now", LONGEST.as_secs()) }))
+    let mut writer = MarkerWriter { mark, clock };
+    let mut owner = shared.barrier.owner.lock().await;
+    *owner = MarkerOwner { seq: owner.seq + 1, id: request.id.clone() };
+    writer.write(shared).await.map_err(ActError::Unavailable)?;
+    tokio::spawn(writer.run(Arc::clone(shared), owner.seq));
+    Ok(json!({ "result": format!("the volume is marked for {} s: take the snapshot now", CONFIRM_TIMEOUT.as_secs()) }))
 }
 
-/// Returns once this server has applied everything that was acknowledged before the call, with what it holds then, and the primary's clock.
+/// Waits until this server has applied all writes acknowledged before the call. Returns its position and the primary's clock.
 async fn catch_up(shared: &Shared, engine: &dyn DatabaseEngine) -> (Option<Position>, (u64, Instant)) {
-    let serves = shared.serving.load(Relaxed);
-    let (wanted, clock) = if serves { (None, (clock::wall_ms(), Instant::now())) } else { acknowledged(shared).await };
+    let is_primary = shared.serving.load(Relaxed);
+    let (target, clock) = if is_primary { (None, (clock::wall_ms(), Instant::now())) } else { acknowledged(shared).await };
     loop {
         let applied = match engine.alone() {
-            Some(alone) => alone.replayed(shared.host(), SHORT).await.ok().map(|now| now.position),
+            Some(server) => server.replayed(shared.host(), TIMEOUT).await.ok().map(|state| state.position),
             None => None,
         };
-        // On one history amounts tell who has more. What a primary has acknowledged lies on its disk.
-        let has = |position: &Position| wanted.as_ref().is_none_or(|wanted| position.amount() >= wanted.amount());
-        if serves || applied.as_ref().is_some_and(has) {
+        // Amounts are comparable within one history. A primary's acknowledged writes are already on its disk.
+        let reached = |position: &Position| target.as_ref().is_none_or(|target| position.amount() >= target.amount());
+        if is_primary || applied.as_ref().is_some_and(reached) {
             return (applied, clock);
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// What the primary's server said to a question that was asked after the call, and the primary's clock then.
+/// The primary's position and clock, from a status query that started after this call.
 async fn acknowledged(shared: &Shared) -> (Option<Position>, (u64, Instant)) {
-    let (mut last, mut newer) = (None, 0);
+    let (mut last, mut updates) = (None, 0);
     loop {
         let primary = shared.consensus().state().borrow().state.primary.as_ref().map(|primary| primary.member);
         if let Some(primary) = primary
-            && let Ok(PeerReply::Member(view)) = shared.consensus().call(primary, PeerRequest::MemberStatus, SHORT).await
-            && let (true, Some(held), Some(asked)) = (view.writable, view.held, view.held_ms)
+            && let Ok(PeerReply::Member(view)) = shared.consensus().call(primary, PeerRequest::MemberStatus, TIMEOUT).await
+            && let (true, Some(position), Some(queried_ms)) = (view.writable, view.held, view.held_ms)
         {
-            // The first one after the call may have been under way.
-            newer += u32::from(last.is_some_and(|last| last != asked));
-            last = Some(asked);
-            if newer == 2 {
-                return (Some(held), (asked, Instant::now()));
+            // The first update may come from a query that started before the call.
+            updates += u32::from(last.is_some_and(|last| last != queried_ms));
+            last = Some(queried_ms);
+            if updates == 2 {
+                return (Some(position), (queried_ms, Instant::now()));
             }
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Into the data directory, by the supervisor: one file after the other. Without a text a copy that is cut later has no marks.
-async fn put(shared: &Shared, text: String) -> Result<(), String> {
-    let until = Instant::now() + SHORT;
+/// Has the supervisor write the markers in order. An empty `text` clears them, so that a later snapshot has none.
+async fn write_markers(shared: &Shared, text: String) -> Result<(), String> {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let files = FILES.map(|name| FileContent { path: name.into(), text: text.clone() }).to_vec();
-        match shared.host().ask(Ask::Write { files }, SHORT).await {
+        match shared.host().ask(Rpc::Write { files }, TIMEOUT).await {
             Ok(_) => return Ok(()),
-            // The disk's probe is under way.
-            Err(error) if error.fault == Fault::Tool && Instant::now() < until => sleep(LOOK).await,
+            // The supervisor is busy with the disk probe.
+            Err(error) if error.fault == Fault::Tool && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
             Err(error) => return Err(format!("cannot mark the volume: {error}")),
         }
     }
 }
 
-// === impl Marker ===
-
-impl Marker {
+impl MarkerWriter {
     async fn write(&mut self, shared: &Shared) -> Result<(), String> {
         let (ms, since) = self.clock;
         self.mark.at_ms = ms.saturating_add(u64::try_from(since.elapsed().as_millis()).unwrap_or(0));
         self.mark.count += 1;
         let text = serde_json::to_string(&self.mark).map_err(|error| error.to_string())?;
-        put(shared, text).await
+        write_markers(shared, text).await
     }
 
-    /// Until another request comes, or nobody has said in time that the snapshot was cut.
-    async fn go_on(mut self, shared: Arc<Shared>, own: u64) {
-        let until = Instant::now() + LONGEST;
+    /// Writes markers until the next request, or until the confirmation times out.
+    async fn run(mut self, shared: Arc<Shared>, seq: u64) {
+        let deadline = Instant::now() + CONFIRM_TIMEOUT;
         loop {
-            sleep(EACH).await;
-            let turn = shared.cutting.turn.lock().await;
-            if turn.number != own {
+            sleep(MARKER_INTERVAL).await;
+            let owner = shared.barrier.owner.lock().await;
+            if owner.seq != seq {
                 return;
             }
-            let written =
-                if Instant::now() < until { self.write(&shared).await } else { Err("the snapshot was not confirmed".to_owned()) };
-            if let Err(why) = written {
-                tracing::warn!(id = self.mark.id, why, "Stopped writing snapshot markers to the volume");
-                let _stays = put(&shared, String::new()).await;
+            let written = if Instant::now() < deadline {
+                self.write(&shared).await
+            } else {
+                Err("the snapshot was not confirmed".to_owned())
+            };
+            if let Err(reason) = written {
+                tracing::warn!(id = self.mark.id, reason, "Stopped writing snapshot markers to the volume");
+                let _best_effort = write_markers(&shared, String::new()).await;
                 return;
             }
         }

@@ -7,48 +7,42 @@ use regent_core::view::{ClusterView, MemberView};
 use regent_core::{Epoch, MemberId, coordinator, member};
 use tokio::sync::oneshot;
 
-/// One event of the loop.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// For the member's decisions.
     Member(Box<member::Input>),
-    /// The last status of the server was asked for then, ms since 1970.
-    StatusOf(u64),
-    /// For the coordinator's decisions, if this agent is leader still in this term.
+    /// The Unix time in ms at which the latest server status was queried.
+    StatusPolled(u64),
+    /// Ignored unless this agent is still the Raft leader in `term`.
     Coordinator {
-        /// The term in which it was asked.
         term: u64,
-        /// What happened.
         input: Box<coordinator::Input>,
     },
-    /// Another agent renews, and waits for the answer.
+    /// A lease renewal from another agent.
     Renew(Box<Renew>, oneshot::Sender<RenewReply>),
-    /// A coordinator orders, and waits for the answer.
+    /// An order from the coordinator.
     Order(Order, oneshot::Sender<Answer>),
-    /// A member tells the coordinator.
+    /// A member's notice to the coordinator. The reply says whether this agent is the leader.
     Notice(Notice, oneshot::Sender<bool>),
-    /// News for the router.
+    /// The primary's announcement, for the router.
     Announce(Announce),
-    /// Somebody wants to see this member.
-    ShowMember(oneshot::Sender<MemberView>),
-    /// Somebody wants to see the cluster as this agent knows it.
-    ShowCluster(oneshot::Sender<ClusterView>),
-    /// The same with no more of the history than its newest entries.
-    ShowPresent(oneshot::Sender<ClusterView>),
-    /// The leader's picture of the cluster.
+    GetMember(oneshot::Sender<MemberView>),
+    /// Requests the cluster status as this agent knows it.
+    GetCluster(oneshot::Sender<ClusterView>),
+    /// The same, with only the newest history entries.
+    GetClusterBrief(oneshot::Sender<ClusterView>),
     LeaderView(Box<ClusterView>),
-    /// A majority confirmed the leader this long ago, ms.
+    /// Milliseconds since a quorum last confirmed the leader.
     Quorum(u64),
-    /// How far a reclone has come, 0..=1.
+    /// Reclone progress, 0..=1.
     Progress(f64),
-    /// A probe ended: name, milliseconds, fault and words where it failed.
+    /// A probe's name, its duration in ms and, if it failed, the fault and the message.
     ProbeResult(&'static str, f64, Option<(&'static str, String)>),
-    /// The primary Service leads here, in this epoch, so long after the server became writable.
+    /// The primary Service points here for this epoch. The duration counts from when the server became writable.
     Published(Epoch, Duration),
-    /// A person asked for a copy.
-    Reinit,
-    /// Whether a switchover would be possible now.
-    Obstacle(Option<MemberId>, oneshot::Sender<Option<String>>),
-    /// SIGTERM, or the supervisor's.
+    /// An operator requested a reclone.
+    Reclone,
+    /// Asks what would block a switchover now.
+    CheckSwitchover(Option<MemberId>, oneshot::Sender<Option<String>>),
+    /// The agent or its supervisor received SIGTERM.
     Stop,
 }

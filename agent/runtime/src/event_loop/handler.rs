@@ -17,27 +17,25 @@ use crate::security::{database_ca, passwords};
 use crate::server::{clone_stream, errant, preflight, reachability};
 use crate::shared::Shared;
 
-/// Answers other agents.
 pub(crate) struct Handler {
     pub(crate) shared: Arc<Shared>,
     pub(crate) engine: Option<Arc<dyn DatabaseEngine>>,
-    /// Pictures of the cluster are large, and all members ask at once: one is made when the one before was sent, and no order waits for more.
-    pub(crate) showing: tokio::sync::Mutex<()>,
+    /// Cluster views are large, and all members request them at once. They are built one at a time, so that an order waits for at
+    /// most one.
+    pub(crate) status_lock: tokio::sync::Mutex<()>,
 }
 
-// === impl Handler ===
-
 impl Handler {
-    /// Puts a question into the loop and waits for its answer; the transport bounds the wait.
-    async fn ask<T>(&self, event: impl FnOnce(oneshot::Sender<T>) -> Event) -> Option<T> {
+    /// Sends an event to the loop and waits for the reply. The transport enforces the timeout.
+    async fn call<T>(&self, event: impl FnOnce(oneshot::Sender<T>) -> Event) -> Option<T> {
         let (sender, receiver) = oneshot::channel();
         self.shared.send(event(sender)).await;
         receiver.await.ok()
     }
 
-    async fn show(&self, event: fn(oneshot::Sender<ClusterView>) -> Event) -> PeerReply {
-        let _turn = self.showing.lock().await;
-        match self.ask(event).await {
+    async fn cluster_status(&self, event: fn(oneshot::Sender<ClusterView>) -> Event) -> PeerReply {
+        let _guard = self.status_lock.lock().await;
+        match self.call(event).await {
             Some(view) => PeerReply::Cluster(Box::new(view)),
             None => PeerReply::Failed("the agent is shutting down".to_owned()),
         }
@@ -51,20 +49,20 @@ impl Handler {
 #[async_trait]
 impl PeerHandler for Handler {
     async fn handle(&self, from: MemberId, request: PeerRequest) -> PeerReply {
-        let forged = |who: MemberId| PeerReply::Failed(format!("{from} sent a message as {who}"));
+        let forged = |claimed: MemberId| PeerReply::Failed(format!("{from} sent a message as {claimed}"));
         let reply = match request {
             PeerRequest::Renew(renew) if renew.from != from => forged(renew.from),
             PeerRequest::Notice(notice) if notice.from != from => forged(notice.from),
             PeerRequest::Announce(announce) if announce.primary != from => forged(announce.primary),
-            PeerRequest::Renew(renew) => match self.ask(|reply| Event::Renew(renew, reply)).await {
+            PeerRequest::Renew(renew) => match self.call(|reply| Event::Renew(renew, reply)).await {
                 Some(reply) => PeerReply::Renew(reply),
                 None => PeerReply::NotLeader(self.leader()),
             },
-            PeerRequest::Order(order) => match self.ask(|reply| Event::Order(order, reply)).await {
+            PeerRequest::Order(order) => match self.call(|reply| Event::Order(order, reply)).await {
                 Some(answer) => PeerReply::Answer(answer),
                 None => PeerReply::Failed("the command was superseded by a newer one".to_owned()),
             },
-            PeerRequest::Notice(notice) => match self.ask(|reply| Event::Notice(notice, reply)).await {
+            PeerRequest::Notice(notice) => match self.call(|reply| Event::Notice(notice, reply)).await {
                 Some(true) => PeerReply::Done,
                 _ => PeerReply::NotLeader(self.leader()),
             },
@@ -72,35 +70,33 @@ impl PeerHandler for Handler {
                 self.shared.send(Event::Announce(announce)).await;
                 PeerReply::Done
             }
-            PeerRequest::SwitchoverObstacle(to) => match self.ask(|reply| Event::Obstacle(to, reply)).await {
+            PeerRequest::SwitchoverObstacle(to) => match self.call(|reply| Event::CheckSwitchover(to, reply)).await {
                 Some(obstacle) => PeerReply::Obstacle(obstacle),
                 None => PeerReply::NotLeader(self.leader()),
             },
             PeerRequest::Preflight(check) => {
-                PeerReply::Preflight(preflight::answer(&self.shared, self.engine.as_deref(), check).await)
+                PeerReply::Preflight(preflight::check_local(&self.shared, self.engine.as_deref(), check).await)
             }
             PeerRequest::ProbeServer(member) => PeerReply::Obstacle(reachability::probe(&self.shared, member).await),
             PeerRequest::CoverErrant(gtids) => errant::cover(self.engine.as_deref(), &gtids).await,
             PeerRequest::Retire { member, force, dry_run } => members::retire(&self.shared, member, force, dry_run).await,
             PeerRequest::Reinit => {
-                self.shared.reinit().await;
+                self.shared.request_reclone().await;
                 PeerReply::Done
             }
-            PeerRequest::Join(join) => PeerReply::Join(members::take_in(&self.shared, from, *join).await),
-            PeerRequest::MemberStatus => match self.ask(Event::ShowMember).await {
+            PeerRequest::Join(join) => PeerReply::Join(members::handle_join(&self.shared, from, *join).await),
+            PeerRequest::MemberStatus => match self.call(Event::GetMember).await {
                 Some(view) => PeerReply::Member(Box::new(view)),
                 None => PeerReply::Failed("the agent is shutting down".to_owned()),
             },
-            PeerRequest::ClusterStatus => self.show(Event::ShowCluster).await,
-            PeerRequest::PresentStatus => self.show(Event::ShowPresent).await,
-            PeerRequest::Verify(question) => {
-                PeerReply::Verify(Box::new(self.shared.verify.answer(&self.shared, *question).await))
-            }
+            PeerRequest::ClusterStatus => self.cluster_status(Event::GetCluster).await,
+            PeerRequest::PresentStatus => self.cluster_status(Event::GetClusterBrief).await,
+            PeerRequest::Verify(query) => PeerReply::Verify(Box::new(self.shared.verify.handle(&self.shared, *query).await)),
             PeerRequest::Passwords { nonce, proof } => passwords::answer(&self.shared, self.engine.as_ref(), nonce, &proof).await,
             PeerRequest::DatabaseCa => database_ca::answer(&self.shared, from).await,
             PeerRequest::Propose(_) => PeerReply::Failed("proposals are handled by the Raft layer".to_owned()),
         };
-        let is_removed = || self.shared.consensus().state().borrow().state.is_spent(from);
+        let is_removed = || self.shared.consensus().state().borrow().state.is_removed(from);
         // These are the only replies, besides the refusal to join, that the peer port gives a removed member.
         if matches!(reply, PeerReply::Member(_) | PeerReply::Cluster(_)) && is_removed() {
             regent_api::without_details(reply)

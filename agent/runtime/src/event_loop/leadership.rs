@@ -6,13 +6,11 @@ use regent_core::coordinator::Coordinator;
 use regent_core::{MemberId, member};
 use regent_node::clock;
 
-use super::{RenewTo, Runtime};
-
-// === impl Runtime ===
+use super::{RenewCaller, Runtime};
 
 impl Runtime {
     /// A coordinator lives exactly as long as this agent leads in one term, with an entry of that term applied.
-    pub(crate) fn take_leadership(&mut self) {
+    pub(crate) fn on_leadership(&mut self) {
         let leadership = *self.leadership.borrow_and_update();
         let current = self.coordinator.as_ref().map(|(term, _)| *term);
         match (leadership.is_leader, current) {
@@ -31,28 +29,28 @@ impl Runtime {
             }
             (false, None) => {}
         }
-        self.take_leader(leadership);
+        self.update_leader(leadership);
     }
 
-    /// Whoever begins to lead has heard of nobody: all tell it at once.
-    fn take_leader(&mut self, leadership: regent_consensus::Leadership) {
+    /// A new leader has no reports yet, so every member reports to it immediately.
+    fn update_leader(&mut self, leadership: regent_consensus::Leadership) {
         if leadership.leader != Some(self.shared.me) {
-            self.early.clear();
+            self.early_renewals.clear();
         } else if leadership.is_leader {
-            for (renew, reply) in std::mem::take(&mut self.early) {
-                // Who waits no more has sent another since.
-                if !matches!(&reply, RenewTo::Peer(caller) if caller.is_closed()) {
-                    self.take_renew(renew, reply);
+            for (renew, reply) in std::mem::take(&mut self.early_renewals) {
+                // A caller that stopped waiting has sent a newer renewal.
+                if !matches!(&reply, RenewCaller::Peer(caller) if caller.is_closed()) {
+                    self.on_renewal(renew, reply);
                 }
             }
         }
-        let listens = |leader: &MemberId| *leader != self.shared.me || leadership.is_leader;
-        let leader = leadership.leader.filter(listens).map(|leader| (leader, leadership.term));
+        let is_ready = |leader: &MemberId| *leader != self.shared.me || leadership.is_leader;
+        let leader = leadership.leader.filter(is_ready).map(|leader| (leader, leadership.term));
         if leader != self.leader {
             self.leader = leader;
             // A member that has moved may be elected. Until its address is committed, no renewal reaches it.
-            self.described = None;
-            self.describe();
+            self.info_proposed = None;
+            self.propose_info();
             self.member_step(member::Input::Leader);
         }
     }

@@ -13,7 +13,7 @@ use regent_engine::traits::DatabaseEngine;
 use regent_node::config::Config;
 use regent_node::server::exit_diagnosis;
 use regent_node::server::supervisor_link::{LinkEvent, SupervisorLink};
-use regent_supervisor::protocol::{Ask, Done, Exited, Expiry, Hello, Job};
+use regent_supervisor::protocol::{Exited, Expiry, Hello, Job, Rpc, RpcReply};
 use tokio::time::sleep;
 
 use super::Event;
@@ -21,23 +21,21 @@ use crate::membership::leaving::Departure;
 use crate::server::mount_guard::MountGuard;
 use crate::shared::Shared;
 
-/// The data directory is inspected within this; a job that is in the way ends before.
-const INSPECT: Duration = Duration::from_secs(10);
-const INSPECT_AGAIN: Duration = Duration::from_millis(100);
+/// Includes the time to cancel a job that blocks the inspection of the data directory.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Turns what the supervisor tells into inputs of the member.
 struct Listener {
     shared: Arc<Shared>,
     engine: Option<Arc<dyn DatabaseEngine>>,
     departure: Option<Arc<Departure>>,
-    /// From the request to stop until the member leaves.
-    delay: Duration,
-    /// The server's.
-    ports: [u16; 2],
+    /// The time between a shutdown request and the member's departure.
+    stop_delay: Duration,
+    server_ports: [u16; 2],
     mount: MountGuard,
 }
 
-/// Keeps the link to the supervisor, and turns its events into inputs.
+/// Maintains the supervisor link and forwards its events.
 pub(crate) fn connect(
     config: &Config,
     shared: &Arc<Shared>,
@@ -49,9 +47,9 @@ pub(crate) fn connect(
     let (reporter, mut progress) = (Arc::clone(shared), link.progress_of_jobs());
     tokio::spawn(async move {
         while progress.changed().await.is_ok() {
-            let news = progress.borrow_and_update().clone();
-            tracing::info!(percent = news.share * 100.0, what = news.what, "Copying");
-            reporter.send(Event::Progress(news.share)).await;
+            let update = progress.borrow_and_update().clone();
+            tracing::info!(percent = update.share * 100.0, what = update.what, "Copying");
+            reporter.send(Event::Progress(update.share)).await;
         }
     });
     let link = Arc::new(link);
@@ -62,8 +60,8 @@ pub(crate) fn connect(
         shared: Arc::clone(shared),
         engine,
         departure,
-        delay: Duration::from_millis(config.hand_over_delay_ms),
-        ports: config.server_ports(),
+        stop_delay: Duration::from_millis(config.hand_over_delay_ms),
+        server_ports: config.server_ports(),
         mount: MountGuard::new(config, shared),
     };
     tokio::spawn(async move {
@@ -76,31 +74,29 @@ pub(crate) fn connect(
             };
             let Some(event) = event else { return };
             is_connected = event != LinkEvent::Lost;
-            listener.hear(event).await;
+            listener.handle(event).await;
         }
     });
     Ok(())
 }
 
-// === impl Listener ===
-
 impl Listener {
-    async fn hear(&self, event: LinkEvent) {
-        // A server that ran before this agent may have given them up.
-        regent_node::ports::keep(self.ports);
+    async fn handle(&self, event: LinkEvent) {
+        // A server that was started before this agent may have released the ports.
+        regent_node::ports::reserve(self.server_ports);
         match event {
             LinkEvent::Connected(hello) if !self.mount.admits(&hello).await => {
-                self.tell(Input::NotRunning { reason: "the data volume is not mounted".to_owned() }).await;
+                self.send(Input::NotRunning { reason: "the data volume is not mounted".to_owned() }).await;
             }
-            LinkEvent::Connected(hello) => greet(&self.shared, hello).await,
-            LinkEvent::Lost => self.tell(Input::SupervisorDown).await,
-            LinkEvent::Dying => self.tell(Input::Dying).await,
-            LinkEvent::Exited(exited) => self.server_ended(&exited).await,
+            LinkEvent::Connected(hello) => on_hello(&self.shared, hello).await,
+            LinkEvent::Lost => self.send(Input::SupervisorDown).await,
+            LinkEvent::Dying => self.send(Input::Dying).await,
+            LinkEvent::Exited(exited) => self.on_exit(&exited).await,
             LinkEvent::ShutdownRequested => {
                 if let Some(departure) = &self.departure {
                     departure.begin();
                 }
-                let (shared, delay) = (Arc::clone(&self.shared), self.delay);
+                let (shared, delay) = (Arc::clone(&self.shared), self.stop_delay);
                 tokio::spawn(async move {
                     sleep(delay).await;
                     shared.send(Event::Stop).await;
@@ -110,55 +106,55 @@ impl Listener {
         }
     }
 
-    async fn server_ended(&self, exited: &Exited) {
+    async fn on_exit(&self, exited: &Exited) {
         let starting = !self.shared.server_up.load(Ordering::Relaxed);
         if let Some(recovery) = self.engine.as_ref().filter(|_| starting).and_then(|engine| engine.wal_recovery()) {
             recovery.heed(&exited.tail);
         }
-        let verdict = self.engine.as_ref().filter(|_| starting).map(|engine| versions::judge_log(engine.kind(), &exited.tail));
+        let verdict = self.engine.as_ref().filter(|_| starting).map(|engine| versions::check_log(engine.kind(), &exited.tail));
         let reason = match (exited.code, exited.signal) {
             _ if let Some(verdict) = verdict.filter(|verdict| verdict.refuses(false)) => verdict.message,
             _ if exited.by_switch => "the lease expired: killed by the supervisor".to_owned(),
             (Some(code), _) => {
-                let ports = match self.ports {
+                let ports = match self.server_ports {
                     [port, 0] => format!("port {port}"),
                     [port, admin] => format!("port {port} or {admin}"),
                 };
-                format!("the server exited with {code}: {}", exit_diagnosis::of(&exited.tail, starting, &ports))
+                format!("the server exited with {code}: {}", exit_diagnosis::explain(&exited.tail, starting, &ports))
             }
             (_, Some(signal)) => format!("the server was terminated by signal {signal}"),
             _ => "the server exited".to_owned(),
         };
         tracing::warn!(reason, "Server ended");
         if exited.code != Some(0) {
-            self.shared.broken.send_replace(reason.clone());
+            self.shared.crash_reason.send_replace(reason.clone());
         }
-        self.tell(Input::Exited { reason }).await;
-        if let Some((why, may_wait)) = exit_diagnosis::unusable(&exited.tail).filter(|_| starting) {
-            self.tell(Input::Unusable { reason: why, may_wait }).await;
+        self.send(Input::Exited { reason }).await;
+        if let Some((reason, may_wait)) = exit_diagnosis::unusable(&exited.tail).filter(|_| starting) {
+            self.send(Input::Unusable { reason, may_wait }).await;
         }
     }
 
-    async fn tell(&self, input: Input) {
+    async fn send(&self, input: Input) {
         self.shared.send(Event::Member(Box::new(input))).await;
     }
 }
 
-async fn greet(shared: &Arc<Shared>, hello: Hello) {
+async fn on_hello(shared: &Arc<Shared>, hello: Hello) {
     crate::builds::note_supervisor(shared, &hello);
     for refused in &hello.refused {
         tracing::info!(refused, "The operating system denied a request of the supervisor");
     }
-    shared.takes_in.store(hello.takes_in, Ordering::Relaxed);
-    shared.disowns.store(hello.disowns, Ordering::Relaxed);
+    shared.can_swap.store(hello.takes_in, Ordering::Relaxed);
+    shared.clears_marker.store(hello.disowns, Ordering::Relaxed);
     let empty = match inspect(shared).await {
-        // A swap that was interrupted is finished first: the copy beside it is complete.
-        Ok(Done::Inspected { has_new: true, .. }) if hello.running.is_none() => {
-            let swapped = shared.host().ask(Ask::Run(Job::SwapIn), crate::server::ops::SWAP_IN).await;
+        // Finishes an interrupted swap first, because the new copy is complete.
+        Ok(RpcReply::Inspected { has_new: true, .. }) if hello.running.is_none() => {
+            let swapped = shared.host().ask(Rpc::Run(Job::SwapIn), crate::server::ops::SWAP_TIMEOUT).await;
             tracing::info!(?swapped, "Finished an interrupted swap of the data directory");
-            matches!(inspect(shared).await, Ok(Done::Inspected { empty: true, .. }))
+            matches!(inspect(shared).await, Ok(RpcReply::Inspected { empty: true, .. }))
         }
-        Ok(Done::Inspected { empty, .. }) => empty,
+        Ok(RpcReply::Inspected { empty, .. }) => empty,
         other => {
             tracing::warn!(?other, "The data directory cannot be inspected");
             false
@@ -175,15 +171,15 @@ async fn greet(shared: &Arc<Shared>, hello: Hello) {
     shared.send(Event::Member(Box::new(input))).await;
 }
 
-/// Ends what a former agent may have begun: its outcome is in what is found.
-async fn inspect(shared: &Shared) -> Result<Done, regent_engine::EngineError> {
-    let until = tokio::time::Instant::now() + INSPECT;
+/// Inspects the data directory. Cancels any job of a previous agent, whose outcome the inspection then shows.
+async fn inspect(shared: &Shared) -> Result<RpcReply, regent_engine::EngineError> {
+    let deadline = tokio::time::Instant::now() + INSPECT_TIMEOUT;
     loop {
-        match shared.host().ask(Ask::Run(Job::Inspect), INSPECT).await {
-            Err(error) if error.fault == Fault::Tool && tokio::time::Instant::now() < until => {
+        match shared.host().ask(Rpc::Run(Job::Inspect), INSPECT_TIMEOUT).await {
+            Err(error) if error.fault == Fault::Tool && tokio::time::Instant::now() < deadline => {
                 tracing::debug!(%error, "The data directory cannot be inspected yet");
-                let _none = shared.host().ask(Ask::CancelJob, INSPECT).await;
-                sleep(INSPECT_AGAIN).await;
+                let _cancelled = shared.host().ask(Rpc::CancelJob, INSPECT_TIMEOUT).await;
+                sleep(RETRY_DELAY).await;
             }
             result => return result,
         }

@@ -24,10 +24,8 @@ pub(crate) struct OutageLog {
     counted: Duration,
 }
 
-// === impl OutageLog ===
-
 impl OutageLog {
-    /// Tells `member` what the previous agent knew.
+    /// Restores the last writable moment of `member` from the file.
     pub(crate) fn open(directory: &Path, member: &mut Member) -> Self {
         let path = directory.join(FILE);
         if let Some(ago_ms) = load(&path) {
@@ -38,7 +36,7 @@ impl OutageLog {
 
     pub(crate) fn update(&mut self, member: &Member, metrics: &Metrics) {
         let counted = std::mem::replace(&mut self.counted, member.stalled());
-        metrics.figures.failover.outage(self.counted.saturating_sub(counted));
+        metrics.exported.failover.outage(self.counted.saturating_sub(counted));
         // A hung disk must not collect threads.
         let is_due = self.saving.as_ref().is_none_or(|(at, task)| at.elapsed() >= SAVE_EVERY && task.is_finished());
         let last = member.last_writable(clock::now()).filter(|_| is_due);
@@ -67,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_agent_finds_the_saved_moment() {
+    fn last_writable_moment_survives_a_restart() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(FILE);
         assert_eq!(load(&path), None);

@@ -1,4 +1,4 @@
-//! Publishes the router's route to proxies, with what else they need to move sessions.
+//! Publishes the router's route to proxies, with the other state that they need to move sessions.
 
 use regent_core::member::{Input, Op, Output};
 use regent_core::message::{Notice, NoticeKind, Order};
@@ -19,7 +19,7 @@ pub(super) struct ProxyView {
 }
 
 impl ProxyView {
-    /// Call it before the member, which has `state`, takes `input`.
+    /// Call it before the member processes `input`. `state` is the member's current state.
     pub(super) fn note_input(&mut self, state: &ClusterState, input: &Input) {
         match input {
             Input::State(next) => {
@@ -49,11 +49,11 @@ impl Runtime {
     pub(super) fn publish_view(&mut self, now: Clocks, route: &Route, route_changed: bool) {
         let (shared, state) = (&self.shared, self.member.state());
         let resumed = shared.proxies.is_draining() && !self.proxy_view.demoting && self.member.may_write(now);
-        let (state_changed, trust_changed) = (std::mem::take(&mut self.proxy_view.state_changed), shared.wire.take_changed());
+        let (state_changed, trust_changed) = (std::mem::take(&mut self.proxy_view.state_changed), shared.db_tls.take_changed());
         if !(route_changed || resumed || state_changed || trust_changed) {
             return;
         }
-        let primary = route.primary.clone().filter(|(member, _)| !member.is_outside());
+        let primary = route.primary.clone().filter(|(member, _)| !member.is_source());
         let primary =
             primary.map(|(member, address)| Primary { member, address, writable: route.writable, trust: shared.trust(member) });
         shared.proxies.publish(|view| {

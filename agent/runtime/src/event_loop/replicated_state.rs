@@ -12,29 +12,26 @@ use regent_node::external::ExternalPrimary;
 use super::Runtime;
 use crate::compat::older_agents;
 
-/// A changed description of this member is proposed again after this.
-const DESCRIBE_AGAIN: Duration = Duration::from_secs(5);
+const INFO_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// New Raft timings cause an election. Before it, all members should have the new settings, and the primary the new lease.
 const RAFT_RESTART_DELAY: Duration = Duration::from_secs(2);
 
-// === impl Runtime ===
-
 impl Runtime {
-    pub(crate) fn take_state(&mut self) {
+    pub(crate) fn on_state(&mut self) {
         let state = Arc::clone(&self.state.borrow_and_update().state);
-        self.plain_state.send_replace(Arc::clone(&state));
-        // The next event may be long in coming.
-        self.wanted = None;
+        self.state_tx.send_replace(Arc::clone(&state));
+        // Forces a status refresh, because the next event may be a long time away.
+        self.snapshot_at = None;
         let before = self.member.state();
         let leader_moved = self.leader.is_some_and(|(leader, _)| before.members.get(&leader) != state.members.get(&leader));
-        older_agents::can_read(&self.shared, &before.settings, &state.settings);
+        older_agents::on_settings_change(&self.shared, &before.settings, &state.settings);
         if before.stopped && !state.stopped {
-            older_agents::forget(&self.shared);
+            older_agents::compact_log(&self.shared);
         }
-        self.routing.state(&state, &self.shared.outside.as_ref().map(ExternalPrimary::address).unwrap_or_default());
-        self.metrics.history(&state);
-        match &mut self.outside {
-            Some(outside) => outside.state(&state),
+        self.routing.on_state(&state, &self.shared.external.as_ref().map(ExternalPrimary::address).unwrap_or_default());
+        self.metrics.count_history(&state);
+        match &mut self.kube {
+            Some(kube) => kube.on_state(&state),
             None => self.time_publication(&state),
         }
         self.member_step(member::Input::State(Arc::clone(&state)));
@@ -47,56 +44,55 @@ impl Runtime {
         }
     }
 
-    /// Gives Raft the timings of the cluster's settings. The configuration file's count only until those are known.
+    /// Applies the cluster's timing settings to Raft. The configuration file applies only until those are known.
     pub(super) fn update_raft_timings(&mut self) {
         let (state, consensus, now) = (self.member.state(), self.shared.consensus(), clock::now());
-        let wanted = Timings::of(&state.settings);
-        if state.created.is_none() || wanted == consensus.timings() {
+        let desired = Timings::of(&state.settings);
+        if state.created.is_none() || desired == consensus.timings() {
             self.raft_timings_differ = None;
         } else if now.at_least_since(*self.raft_timings_differ.get_or_insert(now)) >= RAFT_RESTART_DELAY
-            && let Err(error) = consensus.set_timings(wanted)
+            && let Err(error) = consensus.set_timings(desired)
         {
             tracing::error!(%error, "Cannot change the Raft timings");
         }
     }
 
-    /// How long it took from the first write to the commit that the outside goes by.
+    /// Records the time from the first write to the Raft commit that publishes this member as primary.
     fn time_publication(&mut self, state: &regent_core::ClusterState) {
-        let serves = state
+        let serving = state
             .primary
             .as_ref()
             .filter(|primary| primary.member == self.shared.me && primary.phase == regent_core::state::Phase::Serving);
-        let Some(epoch) = serves.map(|primary| primary.epoch).filter(|epoch| Some(*epoch) != self.published) else { return };
+        let Some(epoch) = serving.map(|primary| primary.epoch).filter(|epoch| Some(*epoch) != self.published) else { return };
         self.published = Some(epoch);
-        // Routers and load balancers go by the commit.
+        // Routers and load balancers follow the commit.
         if let Some(since) = self.member.serving_since() {
             self.metrics.published(clock::now().at_least_since(since));
         }
     }
 
-    /// The Service names this member: for the metrics, and for the history where everybody can read it.
-    pub(crate) fn publication_known(&mut self, epoch: Epoch, took: Duration) {
-        self.metrics.published(took);
-        let phases_ms = BTreeMap::from([("publish".to_owned(), took.as_secs_f64() * 1000.0)]);
+    /// Records in the metrics and the cluster history that the primary Service now points to this member.
+    pub(crate) fn on_published(&mut self, epoch: Epoch, elapsed: Duration) {
+        self.metrics.published(elapsed);
+        let phases_ms = BTreeMap::from([("publish".to_owned(), elapsed.as_secs_f64() * 1000.0)]);
         let proposal = regent_core::state::Command::Serving { member: self.shared.me, epoch, phases_ms };
-        self.act(member::Output::Propose { id: 0, proposal: Box::new(proposal) });
+        self.execute(member::Output::Propose { id: 0, proposal: Box::new(proposal) });
     }
 
-    /// This member's address and tags are as its settings file says, and its id is bound to its directory: what differs is
-    /// proposed.
-    pub(crate) fn describe(&mut self) {
+    /// Proposes this member's configured addresses and tags, and its directory ID, if the replicated state differs.
+    pub(crate) fn propose_info(&mut self) {
         let info = self.config.own_info();
-        let directory = Some(self.shared.directory);
+        let directory = Some(self.shared.directory_id);
         let now = clock::now();
-        let waits = self.described.is_some_and(|at| now.at_least_since(at) < DESCRIBE_AGAIN);
+        let is_pending = self.info_proposed.is_some_and(|at| now.at_least_since(at) < INFO_RETRY_DELAY);
         let state = self.member.state();
-        let bound = state.directories.get(&self.shared.me) == directory.as_ref();
-        let same = state.members.get(&self.shared.me).is_none_or(|known| *known == info && bound);
-        if waits || same || !self.shared.consensus().is_admitted() {
+        let is_bound = state.directories.get(&self.shared.me) == directory.as_ref();
+        let is_current = state.members.get(&self.shared.me).is_none_or(|known| *known == info && is_bound);
+        if is_pending || is_current || !self.shared.consensus().is_admitted() {
             return;
         }
-        self.described = Some(now);
-        self.act(member::Output::Propose {
+        self.info_proposed = Some(now);
+        self.execute(member::Output::Propose {
             id: 0,
             proposal: Box::new(regent_core::state::Command::AddMember { id: self.shared.me, info, directory }),
         });

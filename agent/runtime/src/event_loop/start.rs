@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock, RwLock};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use regent_api::Metrics as Figures;
+use regent_api::Metrics as ApiMetrics;
 use regent_consensus::{Consensus, Options, Timings};
 use regent_core::member::{Input, Member, MemberConfig, Record};
 use regent_core::{EngineKind, MemberId, Reason};
@@ -16,11 +16,11 @@ use regent_net::DnsCache;
 use regent_node::config::Config;
 use regent_node::disk_reserve;
 use regent_node::logs::LogControl;
-use regent_node::pod::InPod;
+use regent_node::pod::PodContext;
 use regent_node::setup::{check, make_engine};
 use regent_node::state::exchange;
 use regent_node::state::record::RecordFile;
-use regent_router::{Router, RouterOptions, Speaks};
+use regent_router::{FirstSender, Router, RouterOptions};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
@@ -30,7 +30,7 @@ use super::handler::Handler;
 use super::proxy_view::ProxyView;
 use super::routing::Routing;
 use super::span::FailoverSpan;
-use super::{Event, QUEUE, Runtime, listener, status};
+use super::{Event, QUEUE_LEN, Runtime, listener, status};
 use crate::compat::agent_handoff;
 use crate::data::{cdc, restore};
 use crate::frontend::api_bridge::ApiBridge;
@@ -55,96 +55,98 @@ use crate::server::probes::Prober;
 use crate::shared::Shared;
 use crate::standby;
 
-/// Routers' limits: far above what a member's server takes.
+/// Router limits, far above what a server accepts.
 const CONNECTIONS_MAX: usize = 20_000;
-const HELD_MAX: usize = 5_000;
+const HELD_CLIENTS_MAX: usize = 5_000;
 
-/// Runs an agent until it is asked to stop; what clients send is served on `traffic`.
-pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffic: &Handle) -> anyhow::Result<()> {
+/// Runs an agent until it is asked to stop. Client connections are served on the `traffic` runtime.
+pub async fn run(config: Config, logs: LogControl, in_pod: Option<PodContext>, traffic: &Handle) -> anyhow::Result<()> {
     let config = Arc::new(config);
-    regent_node::ports::keep(config.server_ports());
-    crate::tick::agree(&config.cluster);
+    regent_node::ports::reserve(config.server_ports());
+    crate::tick::align(&config.cluster);
     regent_sys::fs::create_dir_all(&config.directory).with_context(|| format!("cannot create {}", config.directory.display()))?;
-    disk_reserve::open(&config.directory);
-    // Whatever else is wrong with the settings shows before a cluster is asked for anything.
+    disk_reserve::release_if_full(&config.directory);
+    // Reports configuration errors before any request to the cluster.
     check(&config)?;
-    if let Some(said) = regent_node::config::ignored_files::settings(&config) {
-        tracing::info!("{said}");
+    if let Some(message) = regent_node::config::ignored_files::warning(&config) {
+        tracing::info!("{message}");
     }
-    let registry = Figures::registry(&config.cluster, &config.member.name)?;
-    let figures = Arc::new(Figures::register(&registry)?);
-    let place = joining::find_place(&config, &figures, &logs).await?;
-    let me = place.id;
+    let registry = ApiMetrics::registry(&config.cluster, &config.member.name)?;
+    let api_metrics = Arc::new(ApiMetrics::register(&registry)?);
+    let membership = joining::resolve(&config, &api_metrics, &logs).await?;
+    let me = membership.id;
     if let Some(exchange) = &config.exchange {
-        exchange::bring(&config.directory, exchange);
+        exchange::migrate_status(&config.directory, exchange);
     }
     let records = RecordFile::new(&config.directory, &config.cluster, me.0);
-    leaving::keep_promises(&config.directory, &records)?;
+    leaving::inherit_record(&config.directory, &records)?;
     let record = records.read().map_err(|message| anyhow!(message))?;
     let engine = make_engine(&config, me)?;
     // Before anything starts the server.
-    let certifier = engine.as_ref().map(|engine| replication_tls::Certifier::new(&config, me, engine.as_ref())).transpose()?;
+    let certifier = engine.as_ref().map(|engine| replication_tls::CertIssuer::new(&config, me, engine.as_ref())).transpose()?;
     if let Some(engine) = &engine {
-        engine.wire().carry_on(traffic.clone());
+        engine.wire().set_runtime(traffic.clone());
     }
-    let metrics = Arc::new(Metrics::new(Arc::clone(&figures), me));
+    let metrics = Arc::new(Metrics::new(Arc::clone(&api_metrics), me));
     let dns = crate::dns_file::open(&config.directory);
     let router = start_router(&config, &registry, traffic, Arc::clone(&dns))?;
-    let (sender, events) = mpsc::channel(QUEUE);
-    let shared = Arc::new(share(&config, &place, in_pod.as_ref(), sender, &figures));
-    let consensus = start_consensus(&config, &place, &shared, engine.clone(), dns).await?;
-    let raft = figures.raft.clone();
-    consensus.on_write(move |took| raft.fsync(took));
+    let (sender, events) = mpsc::channel(QUEUE_LEN);
+    let shared = Arc::new(new_shared(&config, &membership, in_pod.as_ref(), sender, &api_metrics));
+    let consensus = start_consensus(&config, &membership, &shared, engine.clone(), dns).await?;
+    let raft = api_metrics.raft.clone();
+    consensus.on_write(move |elapsed| raft.fsync(elapsed));
     // A witness has no server that outlives it. It shuts down as on a host, and hands over the Raft leadership.
-    let departure =
-        in_pod.as_ref().filter(|_| !config.witness).map(|in_pod| Departure::new(&shared, &config, &place, in_pod.tenure()));
-    // Who is a member of a pod's cluster is for its StatefulSet to say.
-    joining::belong(&config, &place, &shared, in_pod.is_some());
-    members::keep(&shared);
+    let departure = in_pod
+        .as_ref()
+        .filter(|_| !config.witness)
+        .map(|in_pod| Departure::new(&shared, &config, &membership, in_pod.scale_down_check()));
+    // On Kubernetes, the StatefulSet determines the membership.
+    joining::maintain(&config, &membership, &shared, in_pod.is_some());
+    members::start(&shared);
     tokio::spawn(crate::builds::watch(Arc::clone(&shared)));
     if !config.witness {
         listener::connect(&config, &shared, engine.clone(), departure.clone())?;
     }
-    let stand_by = engine.as_ref().and_then(|engine| standby::Standby::start(&shared, engine));
+    let standby = engine.as_ref().and_then(|engine| standby::Standby::start(&shared, engine));
     let records = write_records(records, &shared, record.clone());
-    let (plain_state, plain) = watch::channel(Arc::clone(&consensus.state().borrow().state));
+    let (state_tx, state_rx) = watch::channel(Arc::clone(&consensus.state().borrow().state));
     if let Some(engine) = &engine {
-        crate::server::verify::start(&shared, engine.as_ref(), plain.clone());
-        passwords::keep(&shared, engine, plain.clone());
-        crate::security::user_accounts::keep(&shared, engine, &config);
-        crate::data::snapshot_barrier::keep(&shared, engine);
+        crate::server::verify::start(&shared, engine.as_ref(), state_rx.clone());
+        passwords::start(&shared, engine, state_rx.clone());
+        crate::security::user_accounts::start(&shared, engine, &config);
+        crate::data::snapshot_barrier::init(&shared, engine);
         tokio::spawn(crate::server::reachability::watch(Arc::clone(&shared)));
         tokio::spawn(crate::server::errant::watch(Arc::clone(&shared), Arc::clone(engine)));
-        cdc::keep(&shared, engine, plain.clone());
-        if let Some(move_in) = config.move_in.as_ref().filter(|move_in| move_in.logical) {
-            crate::standby::logical::keep(&shared, engine, move_in);
+        cdc::start(&shared, engine, state_rx.clone());
+        if let Some(source) = config.move_in.as_ref().filter(|source| source.logical) {
+            crate::standby::logical::spawn(&shared, engine, source);
         }
         restore::resume(Preflight { shared: Arc::clone(&shared), engine: Some(Arc::clone(engine)) });
-        crate::frontend::proxy_protocol::keep(&config, engine, plain.clone(), router.handle());
+        crate::frontend::proxy_protocol::start(&config, engine, state_rx.clone(), router.handle());
         if let Some(certifier) = certifier {
-            replication_tls::TlsManager::new(&shared, engine, plain.clone(), certifier).start();
+            replication_tls::TlsManager::new(&shared, engine, state_rx.clone(), certifier).start();
         }
-        Prober { shared: Arc::clone(&shared), engine: Arc::clone(engine), state: plain }.start();
+        Prober { shared: Arc::clone(&shared), engine: Arc::clone(engine), state: state_rx }.start();
     }
     if config.is_backup_host() {
-        tokio::spawn(replication_tls::learn_all(Arc::clone(&shared)));
+        tokio::spawn(replication_tls::watch_peers(Arc::clone(&shared)));
     }
     let backend = Arc::new(ApiBridge::new(AgentBackend::new(&config, Arc::clone(&shared), engine.clone(), logs)));
     let journal = Journal::start(&config, &shared).context("cannot start the journal's thread")?;
     let api = {
         let _traffic = traffic.enter();
-        let certificates = ApiCertificates::of_member(place.tls.clone(), consensus.state());
+        let certificates = ApiCertificates::of_member(membership.tls.clone(), consensus.state());
         let diagnostics = AgentDiagnostics::start(&config, &shared, engine.as_ref(), &journal, traffic);
         let proxies = Arc::new(AgentProxyBackend::new(Arc::clone(&shared), engine.clone()));
-        backend::serve(&config, certificates, backend, figures, Some(diagnostics), Some(proxies))?
+        backend::serve(&config, certificates, backend, api_metrics, Some(diagnostics), Some(proxies))?
     };
-    certificate::keep(place.tls.clone());
-    tokio::spawn(disk_reserve::keep(config.directory.clone()));
+    certificate::watch(membership.tls.clone());
+    tokio::spawn(disk_reserve::maintain(config.directory.clone()));
     watch_signals(&shared, departure.as_ref(), engine.as_ref());
     if let Some(engine) = &engine {
-        agent_handoff::when_asked(&shared, engine);
+        agent_handoff::on_signal(&shared, engine);
     }
-    tracing::info!(member = %shared.me, cluster = config.cluster, record = status::words(&record), "Agent runs");
+    tracing::info!(member = %shared.me, cluster = config.cluster, record = status::summarize(&record), "Agent runs");
     let mut member = Member::new(
         MemberConfig {
             id: me,
@@ -152,32 +154,32 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffi
             engine: config.engine,
             incarnation: regent_node::random::number(),
             database_address: config.database_address(),
-            boot: regent_node::boot::number(),
+            boot: regent_node::boot::id(),
             drain: Duration::from_millis(config.drain_ms),
         },
         record,
     );
     let outage = super::outage::OutageLog::open(&config.directory, &mut member);
-    let (switch, asks) = mpsc::channel(64);
-    tokio::spawn(super::act::drive_switch(Arc::clone(&shared), asks));
-    let outside = in_pod.map(|in_pod| KubernetesReporter::start(in_pod, &shared, &config.directory, &registry)).transpose()?;
+    let (switch, requests) = mpsc::channel(64);
+    tokio::spawn(super::execute::drive_switch(Arc::clone(&shared), requests));
+    let kube = in_pod.map(|in_pod| KubernetesReporter::start(in_pod, &shared, &config.directory, &registry)).transpose()?;
     let runtime = Runtime {
         shared: Arc::clone(&shared),
         config,
         member,
         coordinator: None,
         engine,
-        stand_by,
+        standby,
         state: consensus.state(),
-        plain_state,
+        state_tx,
         leadership: consensus.leadership(),
         records,
         switch,
-        local: std::collections::VecDeque::new(),
+        local_events: std::collections::VecDeque::new(),
         next_token: 0,
-        answers: BTreeMap::new(),
+        pending_orders: BTreeMap::new(),
         renewals: BTreeMap::new(),
-        early: Vec::new(),
+        early_renewals: Vec::new(),
         leader: None,
         exited: CancellationToken::new(),
         superseded: CancellationToken::new(),
@@ -185,25 +187,25 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffi
         proxy_view: ProxyView::default(),
         router: router.handle(),
         probes: BTreeMap::new(),
-        held_ms: None,
+        position_at_ms: None,
         reclone_progress: None,
         leader_view: None,
         create_proposed: None,
-        described: None,
+        info_proposed: None,
         raft_timings_differ: None,
-        stepped: regent_node::clock::now(),
+        last_step: regent_node::clock::now(),
         published: None,
         departure,
-        outside,
+        kube,
         metrics,
         span: FailoverSpan::default(),
         outage,
         journal,
-        wanted: None,
-        fetched: None,
+        snapshot_at: None,
+        view_fetched_at: None,
         done: false,
     };
-    runtime.turn(events).await;
+    runtime.run(events).await;
     tracing::info!("Agent ends");
     api.shutdown().await;
     router.shutdown().await;
@@ -211,19 +213,18 @@ pub async fn run(config: Config, logs: LogControl, in_pod: Option<InPod>, traffi
     Ok(())
 }
 
-/// What the loop and its tasks share.
-fn share(
+fn new_shared(
     config: &Config,
-    place: &Membership,
-    in_pod: Option<&InPod>,
+    membership: &Membership,
+    in_pod: Option<&PodContext>,
     events: mpsc::Sender<Event>,
-    figures: &Arc<Figures>,
+    metrics: &Arc<ApiMetrics>,
 ) -> Shared {
-    let stands_by = config.move_in.as_ref().filter(|move_in| move_in.is_primary());
+    let external = config.move_in.as_ref().filter(|source| source.is_primary());
     Shared {
-        me: place.id,
-        directory: place.directory,
-        home: config.directory.clone(),
+        me: membership.id,
+        directory_id: membership.directory_id,
+        agent_dir: config.directory.clone(),
         exchange: config.exchange().to_owned(),
         run_dir: config.database.as_ref().map_or(&config.directory, |database| &database.run_dir).clone(),
         stateful_set: in_pod.map(|in_pod| members::database_set(&in_pod.stateful_set(), config.witness).to_owned()),
@@ -234,51 +235,51 @@ fn share(
         serving: AtomicBool::new(false),
         wrote_last: AtomicBool::new(false),
         may_add_voter: AtomicBool::new(false),
-        shut_out: AtomicUsize::new(0),
+        unattached: AtomicUsize::new(0),
         commit_delay: watch::Sender::default(),
         draining: watch::Sender::default(),
-        cluster_glanced: AtomicU64::new(0),
-        disk_answers: AtomicBool::new(true),
+        scraped_ms: AtomicU64::new(0),
+        disk_responds: AtomicBool::new(true),
         volume: watch::Sender::default(),
         generation: AtomicU64::new(0),
         probe_now: Notify::new(),
-        crowd: crate::server::cpu_saturation::CpuSaturation::default(),
-        status_pace: watch::Sender::new(regent_core::pace::LOOK),
-        broken: watch::Sender::default(),
-        outgrown: watch::Sender::default(),
+        saturation: crate::server::cpu_saturation::CpuSaturation::default(),
+        poll_interval: watch::Sender::new(regent_core::pace::STATUS_POLL),
+        crash_reason: watch::Sender::default(),
+        downgrade_warning: watch::Sender::default(),
         unreachable: watch::Sender::default(),
         unmounted: watch::Sender::default(),
         errant: watch::Sender::default(),
         binlog_reset_at: AtomicU64::new(0),
-        aid: watch::Sender::default(),
+        startup_aid: watch::Sender::default(),
         cut_off: AtomicBool::new(false),
-        cluster_wanted: AtomicU64::new(0),
-        turned_ms: AtomicU64::new(0),
+        watched_ms: AtomicU64::new(0),
+        last_loop_ms: AtomicU64::new(0),
         snapshot: RwLock::new(Arc::default()),
         consensus: OnceLock::new(),
         host: OnceLock::new(),
         rejoin: RwLock::default(),
         builds: watch::Sender::new(crate::builds::at_start()),
-        // One may be left from before.
-        old_kept: AtomicBool::new(true),
+        // A previous agent may have left a replaced data directory.
+        has_old_data: AtomicBool::new(true),
         donating: AtomicBool::new(false),
         membership: RwLock::default(),
-        conditions: Conditions::new(Arc::clone(figures)),
-        tls: place.tls.clone(),
-        changing: RotationStatus::default(),
+        conditions: Conditions::new(Arc::clone(metrics)),
+        tls: membership.tls.clone(),
+        rotation: RotationStatus::default(),
         passwords: in_pod.map(|_| PasswordRecovery::in_pod(config)).unwrap_or_default(),
-        people: crate::security::user_accounts::UserAccounts::default(),
-        cutting: crate::data::snapshot_barrier::SnapshotBarrier::default(),
+        accounts: crate::security::user_accounts::UserAccounts::default(),
+        barrier: crate::data::snapshot_barrier::SnapshotBarrier::default(),
         verify: crate::server::verify::VerifyState::new(config.verify_percent),
-        takes_in: AtomicBool::new(false),
-        disowns: AtomicBool::new(false),
-        wire: replication_tls::TlsStatus::default(),
-        clients: crate::security::client_rules::RulesStatus::default(),
-        changes: crate::data::cdc::CdcStatus::default(),
-        outside: stands_by.and_then(|move_in| regent_node::external::ExternalPrimary::new(move_in, &config.directory)),
-        proxies: Proxies::new(place.id, config.engine),
-        prepared_in: watch::Sender::default(),
-        moving_in: crate::standby::logical::MigrationHandle::default(),
+        can_swap: AtomicBool::new(false),
+        clears_marker: AtomicBool::new(false),
+        db_tls: replication_tls::TlsStatus::default(),
+        client_rules: crate::security::client_rules::RulesStatus::default(),
+        cdc: crate::data::cdc::CdcStatus::default(),
+        external: external.and_then(|source| regent_node::external::ExternalPrimary::new(source, &config.directory)),
+        proxies: Proxies::new(membership.id, config.engine),
+        prepare_time: watch::Sender::default(),
+        migration: crate::standby::logical::MigrationHandle::default(),
     }
 }
 
@@ -288,7 +289,7 @@ fn start_router(
     traffic: &Handle,
     dns: Arc<DnsCache>,
 ) -> anyhow::Result<Router> {
-    allow_open_files();
+    raise_file_limit();
     let _traffic = traffic.enter();
     let host = config.listen.host;
     let max_connections = regent_router::connections_that_fit(CONNECTIONS_MAX);
@@ -298,17 +299,17 @@ fn start_router(
     let options = RouterOptions {
         read_write: SocketAddr::new(host, config.listen.read_write),
         read_only: config.listen.read_only.map(|port| SocketAddr::new(host, port)),
-        speaks: if config.engine == EngineKind::Postgres { Speaks::Client } else { Speaks::Server },
+        speaks: if config.engine == EngineKind::Postgres { FirstSender::Client } else { FirstSender::Server },
         hold: Duration::from_millis(config.router_hold_ms),
         max_connections,
-        max_held: HELD_MAX,
+        max_held: HELD_CLIENTS_MAX,
         tells_origins: config.tell_client_addresses,
     };
     Ok(Router::start_for_clients(options, registry, dns, config.router_allow.clone())?)
 }
 
 /// A forwarded client takes two open files; the usual limit is 1024 until a process asks for more.
-fn allow_open_files() {
+fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
         tracing::warn!(%error, allowed = limit.current, "Cannot raise the open file limit for the router");
@@ -317,26 +318,26 @@ fn allow_open_files() {
 
 async fn start_consensus(
     config: &Config,
-    place: &Membership,
+    membership: &Membership,
     shared: &Arc<Shared>,
     engine: Option<Arc<dyn DatabaseEngine>>,
     dns: Arc<DnsCache>,
 ) -> anyhow::Result<Consensus> {
-    quorum_loss::obey(config, place).await?;
-    let peers = config.members.iter().filter(|member| member.id != place.id.0);
+    quorum_loss::finish_recovery(config, membership).await?;
+    let peers = config.members.iter().filter(|member| member.id != membership.id.0);
     let options = Options {
-        id: place.id,
-        admitted: place.admitted,
+        id: membership.id,
+        admitted: membership.admitted,
         cluster: config.cluster.clone(),
         raft_dir: joining::raft_dir(config),
         peers: peers.map(|member| (MemberId(member.id), member.peer.clone())).collect(),
         timings: Timings::of(&config.settings),
-        tls: place.tls.clone(),
+        tls: membership.tls.clone(),
         listen: SocketAddr::new(config.listen.host, config.listen.peer),
-        handler: Arc::new(Handler { shared: Arc::clone(shared), engine, showing: Default::default() }),
+        handler: Arc::new(Handler { shared: Arc::clone(shared), engine, status_lock: Default::default() }),
     };
     let consensus = Consensus::start_with_dns(options, dns).await?;
-    consensus.learn_addresses(&place.peers);
+    consensus.learn_addresses(&membership.peers);
     if shared.consensus.set(consensus.clone()).is_err() {
         bail!("the consensus was set twice");
     }
@@ -344,7 +345,7 @@ async fn start_consensus(
     Ok(consensus)
 }
 
-/// Raft that has ended for good leaves this member without a right to write: the server is killed, the process ends.
+/// Kills the server and exits if Raft fails permanently, because this member then has no right to write.
 fn watch_failure(consensus: &Consensus, shared: &Arc<Shared>) {
     let mut failure = consensus.failure();
     let shared = Arc::clone(shared);
@@ -352,14 +353,14 @@ fn watch_failure(consensus: &Consensus, shared: &Arc<Shared>) {
         while failure.changed().await.is_ok() {
             let reason = failure.borrow().clone();
             if let Some(reason) = reason {
-                die(&shared, &format!("Raft has ended: {reason}")).await;
+                fence_and_exit(&shared, &format!("Raft has ended: {reason}")).await;
             }
         }
     });
 }
 
-/// Fences, and ends the process: a promise that cannot be kept must not be made.
-pub(crate) async fn die(shared: &Shared, reason: &str) -> ! {
+/// Fences the server and exits the process, because the agent can no longer keep the protocol's guarantees.
+pub(crate) async fn fence_and_exit(shared: &Shared, reason: &str) -> ! {
     tracing::error!(reason, "{}", Reason::AgentAborted.tag("The agent cannot continue; fencing the server"));
     if shared.host.get().is_some() {
         crate::server::ops::kill(shared).await;
@@ -367,7 +368,7 @@ pub(crate) async fn die(shared: &Shared, reason: &str) -> ! {
     std::process::exit(70)
 }
 
-/// Writes records one after the other, always the newest; a write that fails ends the agent.
+/// Spawns a task that always writes the newest record. A failed write ends the agent.
 fn write_records(file: RecordFile, shared: &Arc<Shared>, record: Record) -> watch::Sender<(u64, Record)> {
     let (sender, mut receiver) = watch::channel((0, record));
     let shared = Arc::clone(shared);
@@ -377,16 +378,16 @@ fn write_records(file: RecordFile, shared: &Arc<Shared>, record: Record) -> watc
             let file = file.clone();
             match tokio::task::spawn_blocking(move || file.write(&record)).await {
                 Ok(Ok(())) => shared.send(Event::Member(Box::new(Input::Persisted { seq }))).await,
-                Ok(Err(error)) => die(&shared, &format!("cannot write the member's record: {error}")).await,
-                Err(error) => die(&shared, &format!("cannot write the member's record: {error}")).await,
+                Ok(Err(error)) => fence_and_exit(&shared, &format!("cannot write the member's record: {error}")).await,
+                Err(error) => fence_and_exit(&shared, &format!("cannot write the member's record: {error}")).await,
             }
         }
     });
     sender
 }
 
-/// A pod's end reaches us through the supervisor: sidecars are told to stop after the database's container has ended. A signal to
-/// the agent alone is its upgrade; the server runs on, and the next agent takes the lease over.
+/// A pod's termination arrives through the supervisor, because sidecars are signalled only after the database container has
+/// exited. A signal to the agent alone means an upgrade: the server keeps running, and the next agent takes over the lease.
 fn watch_signals(shared: &Arc<Shared>, departure: Option<&Arc<Departure>>, engine: Option<&Arc<dyn DatabaseEngine>>) {
     use tokio::signal::unix::{SignalKind, signal};
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
@@ -397,7 +398,7 @@ fn watch_signals(shared: &Arc<Shared>, departure: Option<&Arc<Departure>>, engin
                 if let Some(departure) = &departure {
                     departure.finish().await;
                     if let Some(engine) = &engine {
-                        agent_handoff::at_end(&shared, engine.as_ref()).await;
+                        agent_handoff::on_exit(&shared, engine.as_ref()).await;
                     }
                     tracing::info!("Exit requested: the server keeps running, and the next agent takes over its lease");
                     std::process::exit(0);
@@ -419,7 +420,7 @@ mod tests {
 
     use super::*;
 
-    const SETTINGS: &str = r#"
+    const CONFIG: &str = r#"
 cluster: demo
 engine: mysql
 member: { id: 1, name: m1 }
@@ -432,17 +433,17 @@ tls: { development: /tls }
 "#;
 
     #[test]
-    fn agents_that_start_at_once_on_an_empty_folder_share_one_development_ca() {
+    fn agents_starting_concurrently_share_one_development_ca() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("regent.yaml");
-        std::fs::write(&path, SETTINGS).expect("written");
+        std::fs::write(&path, CONFIG).expect("written");
         let mut config = Config::load(&path).expect("good settings");
-        // They do not meet each time.
+        // The race does not occur in every round.
         for round in 0..10 {
             config.tls = TlsFiles::Development { development: dir.path().join(format!("tls{round}")) };
-            let together = Barrier::new(3);
+            let barrier = Barrier::new(3);
             let start = |id: u64| {
-                together.wait();
+                barrier.wait();
                 load_tls(&config, Some(MemberId(id))).expect("a certificate").view().signed_by.clone()
             };
             let [first, second, third] = thread::scope(|scope| {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use regent_core::compat::SILENT;
+use regent_core::compat::UNREACHABLE;
 use regent_core::member::Record;
 use regent_core::message::{Report, Role, ServerStatus};
 use regent_core::serving::WriteObstacle;
@@ -18,27 +18,23 @@ use regent_node::clock;
 use super::{Event, Runtime};
 
 const WRITE_PROBE: &str = "write";
-/// How old a picture may be.
-const PICTURE: Duration = Duration::from_millis(100);
-/// A follower asks the leader for its picture this often, while somebody looks.
-pub(crate) const FETCH: Duration = Duration::from_millis(200);
-/// Clocks that differ by more are told of, ms; less may be a message's way.
-const CLOCKS_DIFFER_MS: u64 = 5000;
-/// A certificate that ends within so many days is told of.
-const ENDS_SOON: u64 = 30;
-/// Somebody looks, if the last request is no older than this, ms.
-const LOOKING_MS: u64 = 5000;
-/// What a failover takes without any backlog, roughly, ms.
+const SNAPSHOT_MAX_AGE: Duration = Duration::from_millis(100);
+/// How often a follower fetches the leader's view while a client is watching.
+pub(crate) const FETCH_INTERVAL: Duration = Duration::from_millis(200);
+/// A larger clock skew causes a warning. A smaller one may be network latency.
+const MAX_SKEW_MS: u64 = 5000;
+const CERT_WARNING_DAYS: u64 = 30;
+/// A client counts as watching for this long after its last request.
+const WATCH_WINDOW_MS: u64 = 5000;
+/// The approximate duration of a failover without backlog.
 const PROMOTION_MS: u64 = 100;
 /// A replica that needs longer to apply its backlog gets a warning, ms.
 const HIGH_BACKLOG_MS: u64 = 2000;
 
-// === impl Runtime ===
-
 impl Runtime {
-    /// Adds what the tasks around the loop know: the leader is told the same as whoever asks this member.
-    pub(crate) fn complete(&self, report: &mut Report) {
-        report.trouble = self.shared.conditions.beside(std::mem::take(&mut report.trouble));
+    /// Adds the state of the background tasks. Both the leader and this member's API get the same report.
+    pub(crate) fn complete_report(&self, report: &mut Report) {
+        report.trouble = self.shared.conditions.append_to(std::mem::take(&mut report.trouble));
         // A full connection table does not stop the sessions that exist.
         let failed =
             self.probes.get(WRITE_PROBE).is_some_and(|probe| !probe.ok && !Reason::TooManyConnections.is_in(&probe.error));
@@ -54,63 +50,63 @@ impl Runtime {
         }
         report.verify = self.shared.verify.view(report.role);
         report.certificate = self.shared.certificate();
-        report.capture = self.shared.changes.view();
+        report.capture = self.shared.cdc.view();
         report.service_pending =
-            self.member.is_serving() && self.outside.as_ref().is_some_and(|kube| !kube.has_published(report.epoch));
+            self.member.is_serving() && self.kube.as_ref().is_some_and(|kube| !kube.has_published(report.epoch));
         report.warnings.extend(self.shared.conditions.warnings());
-        report.warnings.extend(self.shared.changing.words());
-        report.warnings.extend(self.shared.wire.warnings());
-        report.warnings.extend(self.shared.outgrown.borrow().clone());
-        report.warnings.extend(self.shared.changes.warnings());
-        report.warnings.extend(regent_node::pod::ownership::warning(&self.shared.home));
-        report.warnings.extend(self.shared.clients.warning(self.member.state(), self.member.is_serving()));
-        report.warnings.extend(self.shared.outside.as_ref().and_then(regent_node::external::ExternalPrimary::warnings));
-        report.warnings.extend(self.shared.moving_in.warning());
+        report.warnings.extend(self.shared.rotation.warning());
+        report.warnings.extend(self.shared.db_tls.warnings());
+        report.warnings.extend(self.shared.downgrade_warning.borrow().clone());
+        report.warnings.extend(self.shared.cdc.warnings());
+        report.warnings.extend(regent_node::pod::ownership::warning(&self.shared.agent_dir));
+        report.warnings.extend(self.shared.client_rules.warning(self.member.state(), self.member.is_serving()));
+        report.warnings.extend(self.shared.external.as_ref().and_then(regent_node::external::ExternalPrimary::warnings));
+        report.warnings.extend(self.shared.migration.warning());
     }
 
     pub(crate) fn member_view(&self, now: Clocks) -> MemberView {
         let state = self.member.state();
         let mut report = self.member.report(now);
-        self.complete(&mut report);
+        self.complete_report(&mut report);
         let mut view = view_of(self.shared.me, &report, state, self.primary_position(now));
         view.name.clone_from(&self.config.member.name);
         view.lease_ms = self.member.lease_left_ms(now);
-        // What the database itself said last, and only while a lease allows it.
+        // Requires both a lease and the server's last reported state.
         let writable = self.member.may_write(now) && self.member.facts().is_none_or(|facts| facts.writable);
         // A load balancer closes all sessions when `/primary` fails, and a demotion may still be refused.
         view.writable = writable || self.member.is_demoting();
         view.commit_delay_us = self.member.commit_delay().and_then(|delay| u64::try_from(delay.as_micros()).ok());
-        view.says_writable = self.member.says_writable();
+        view.says_writable = self.member.reports_writable();
         view.held = report.position;
-        view.held_ms = self.held_ms.filter(|_| view.held.is_some());
+        view.held_ms = self.position_at_ms.filter(|_| view.held.is_some());
         view.leaving = self.member.expects_leave();
-        view.server_tls = self.shared.wire.view();
-        view.client_rules = self.shared.clients.own();
-        view.line = self.shared.outside.as_ref().and_then(regent_node::external::ExternalPrimary::line).map(Box::new);
+        view.server_tls = self.shared.db_tls.view();
+        view.client_rules = self.shared.client_rules.own();
+        view.line = self.shared.external.as_ref().and_then(regent_node::external::ExternalPrimary::lineage).map(Box::new);
         view.leader = self.coordinator.is_some();
-        view.age_ms = self.member.answered_age_ms(now);
+        view.age_ms = self.member.reply_age_ms(now);
         view.reclone_progress = self.reclone_progress.filter(|_| report.server == ServerStatus::Recloning);
         view.rejoin = self.shared.rejoin();
         view.election_max_ms = self.shared.consensus().timings().election_max_ms;
         view.probes = self.probes.clone();
-        // An older supervisor does not tell the size.
+        // An older supervisor does not report the size.
         view.volume = self.shared.volume.borrow().filter(|volume| volume.size_bytes > 0);
         view
     }
 
-    /// The coordinator hears first what another member's server holds.
+    /// Prefers the coordinator's value, because it receives another member's position first.
     fn primary_position(&self, now: Clocks) -> Option<&Position> {
         let primary = self.member.state().primary.as_ref()?.member;
         let coordinator = self.coordinator.as_ref().filter(|_| primary != self.shared.me);
-        // A new leader has heard nothing yet, but its member had.
-        let heard = coordinator.and_then(|(_, coordinator)| coordinator.primary_position());
-        heard.or_else(|| self.member.primary_position(now))
+        // A new leader has no reports yet, so it falls back to its member's value.
+        let reported = coordinator.and_then(|(_, coordinator)| coordinator.primary_position());
+        reported.or_else(|| self.member.primary_position(now))
     }
 
-    /// The members by what the leader has heard of them, and the leader's own words.
-    fn reported(&self, now: Clocks, leader: Option<MemberId>, cut_off: bool) -> (BTreeMap<MemberId, MemberView>, String) {
+    /// The member views according to the leader's reports, and the leader's status message.
+    fn reported_views(&self, now: Clocks, leader: Option<MemberId>, cut_off: bool) -> (BTreeMap<MemberId, MemberView>, String) {
         let state = self.member.state();
-        let base = self.primary_position(now);
+        let primary_pos = self.primary_position(now);
         let mut members: BTreeMap<MemberId, MemberView> = BTreeMap::new();
         for (id, info) in &state.members {
             let mut view = view_of(*id, &Report::default(), state, None);
@@ -118,7 +114,7 @@ impl Runtime {
             members.insert(*id, view);
         }
         let mut status = match leader {
-            None if state.created.is_none() && self.config.is_first() => {
+            None if state.created.is_none() && self.config.is_bootstrap_member() => {
                 let names: Vec<&str> = self.config.members.iter().map(|member| member.name.as_str()).collect();
                 format!("no Raft leader: a bootstrap waits for all of `members` ({})", names.join(", "))
             }
@@ -128,28 +124,29 @@ impl Runtime {
         if let Some((_, coordinator)) = &self.coordinator {
             coordinator.status().clone_into(&mut status);
             for (id, age, report) in coordinator.reports(now) {
-                let mut view = view_of(id, report, state, base);
-                if let Some(outside) = self.shared.outside.as_ref().filter(|_| id.is_outside()) {
-                    view.name = outside.address();
+                let mut view = view_of(id, report, state, primary_pos);
+                if let Some(source) = self.shared.external.as_ref().filter(|_| id.is_source()) {
+                    view.name = source.address();
                 }
                 view.role = role_of(id, report, state);
-                view.writable = view.role == Role::Primary && state.names(id, state.epoch) && report.vacated < state.epoch;
+                view.writable =
+                    view.role == Role::Primary && state.is_primary_in(id, state.epoch) && report.vacated < state.epoch;
                 view.writable &= !matches!(report.write_obstacle, Some(WriteObstacle::NoLease | WriteObstacle::ReadOnly));
                 let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
                 view.age_ms = Some(age_ms);
-                let granted = coordinator.granted_left(now).filter(|_| state.names(id, state.epoch));
+                let granted = coordinator.lease_left(now).filter(|_| state.is_primary_in(id, state.epoch));
                 view.lease_ms = granted.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
-                if age > state.settings.silence() * 2 {
-                    let silent = Reason::MemberUnreachable.tag(format!("{SILENT} for {age_ms} ms"));
-                    view.why_not = if view.why_not.is_empty() { silent } else { format!("{silent}; {}", view.why_not) };
+                if age > state.settings.suspect_after() * 2 {
+                    let reason = Reason::MemberUnreachable.tag(format!("{UNREACHABLE} for {age_ms} ms"));
+                    view.why_not = if view.why_not.is_empty() { reason } else { format!("{reason}; {}", view.why_not) };
                     view.writable = false;
                     view.estimated_failover_ms = None;
                 }
                 members.insert(id, view);
             }
-            let unheard = |view: &&mut MemberView| view.age_ms.is_none() && coordinator.last_role(now, view.id).is_some();
-            for view in members.values_mut().filter(unheard) {
-                view.why_not = Reason::MemberUnreachable.tag(format!("{SILENT} since {} leads", self.shared.me));
+            let unreported = |view: &&mut MemberView| view.age_ms.is_none() && coordinator.last_role(now, view.id).is_some();
+            for view in members.values_mut().filter(unreported) {
+                view.why_not = Reason::MemberUnreachable.tag(format!("{UNREACHABLE} since {} leads", self.shared.me));
             }
         } else if let Some(view) = self.leader_view.as_ref().filter(|_| !cut_off) {
             status.clone_from(&view.status);
@@ -159,27 +156,27 @@ impl Runtime {
     }
 
     pub(crate) fn cluster_view(&self, now: Clocks) -> ClusterView {
-        ClusterView { history: self.member.state().history.iter().cloned().collect(), ..self.present_view(now) }
+        ClusterView { history: self.member.state().history.iter().cloned().collect(), ..self.brief_view(now) }
     }
 
-    /// Without the history, which is most of it.
-    pub(crate) fn present_view(&self, now: Clocks) -> ClusterView {
+    /// The cluster view without the history, which is its largest part.
+    pub(crate) fn brief_view(&self, now: Clocks) -> ClusterView {
         let state = self.member.state();
-        // Raft goes on to name the leader whom it knew last.
+        // Raft keeps reporting the last known leader.
         let cut_off = self.routing.is_cut_off(now, state.settings.quorum_timeout());
         let leader = self.leadership.borrow().leader.filter(|_| !cut_off);
-        let (mut members, mut status) = self.reported(now, leader, cut_off);
+        let (mut members, mut status) = self.reported_views(now, leader, cut_off);
         members.insert(self.shared.me, MemberView { server_tls: None, ..self.member_view(now) });
         let raft = self.shared.consensus().metrics();
         for (id, view) in &mut members {
             view.leader = leader == Some(*id);
             view.standing = match id {
-                id if id.is_outside()
-                    && self.shared.outside.as_ref().is_some_and(regent_node::external::ExternalPrimary::is_site) =>
+                id if id.is_source()
+                    && self.shared.external.as_ref().is_some_and(regent_node::external::ExternalPrimary::is_site) =>
                 {
                     "site"
                 }
-                id if id.is_outside() => "outside",
+                id if id.is_source() => "outside",
                 id if state.retiring.contains(id) => "leaving",
                 id if raft.voters.contains(id) => "",
                 id if raft.learners.contains(id) => "learner",
@@ -225,48 +222,48 @@ impl Runtime {
         }
     }
 
-    /// Renews the picture that API requests are answered from.
-    pub(crate) fn picture(&mut self, now: Clocks) {
+    /// Refreshes the status snapshot from which API requests are answered.
+    pub(crate) fn refresh_snapshot(&mut self, now: Clocks) {
         if !self.member.is_serving() {
             // Its result would say nothing about this member's next epoch as the primary.
             self.probes.remove(WRITE_PROBE);
         }
-        let changed = self.member.role() != self.shared.snapshot.read().map_or(Role::Detached, |shot| shot.0.role);
-        if !changed && self.wanted.is_some_and(|at| now.at_most_since(at) < PICTURE) {
+        let changed = self.member.role() != self.shared.snapshot.read().map_or(Role::Detached, |views| views.0.role);
+        if !changed && self.snapshot_at.is_some_and(|at| now.at_most_since(at) < SNAPSHOT_MAX_AGE) {
             return;
         }
-        self.wanted = Some(now);
+        self.snapshot_at = Some(now);
         // Certificates are for other agents.
         let member = MemberView { server_tls: None, ..self.member_view(now) };
-        let cluster = self.present_view(now);
+        let cluster = self.brief_view(now);
         let raft = self.shared.consensus().metrics();
         self.metrics.raft(&raft, cluster.leader);
         let mut slot = self.shared.snapshot.write().unwrap_or_else(std::sync::PoisonError::into_inner);
         *slot = Arc::new((member, cluster));
     }
 
-    /// Whether somebody has asked for the picture of the cluster lately.
-    pub(crate) fn is_looked_at(&self) -> bool {
-        is_recent(&self.shared.cluster_wanted)
+    /// Whether a client has recently requested the cluster status.
+    pub(crate) fn is_watched(&self) -> bool {
+        is_recent(&self.shared.watched_ms)
     }
 
-    /// Only the leader knows the other members' reports: a follower asks for its picture while somebody looks, and no more often than it
-    /// wakes anyway while only probes come.
+    /// Only the leader has the other members' reports, so a follower fetches its view while a client is watching. For health
+    /// checks and scrapes alone, it fetches only at the idle tick rate.
     pub(crate) fn fetch_leader_view(&mut self) {
-        if self.coordinator.is_some() || !(self.is_looked_at() || is_recent(&self.shared.cluster_glanced)) {
+        if self.coordinator.is_some() || !(self.is_watched() || is_recent(&self.shared.scraped_ms)) {
             self.leader_view = None;
             return;
         }
         let now = clock::now();
-        let period = if self.is_looked_at() { FETCH } else { pace::REST };
-        if self.fetched.is_some_and(|at| now.at_most_since(at) < period * 3 / 4) {
+        let period = if self.is_watched() { FETCH_INTERVAL } else { pace::IDLE_TICK };
+        if self.view_fetched_at.is_some_and(|at| now.at_most_since(at) < period * 3 / 4) {
             return;
         }
-        self.fetched = Some(now);
+        self.view_fetched_at = Some(now);
         let Some(leader) = self.leadership.borrow().leader.filter(|leader| *leader != self.shared.me) else { return };
         let shared = Arc::clone(&self.shared);
         tokio::spawn(async move {
-            if let Some(view) = shared.picture_of(leader, FETCH * 3, Some).await {
+            if let Some(view) = shared.leader_view(leader, FETCH_INTERVAL * 3, Some).await {
                 shared.send(Event::LeaderView(Box::new(view))).await;
             }
         });
@@ -275,15 +272,15 @@ impl Runtime {
 
 /// Whether `at`, Unix time in ms, was a moment ago.
 fn is_recent(at: &AtomicU64) -> bool {
-    clock::wall_ms().saturating_sub(at.load(Ordering::Relaxed)) < LOOKING_MS
+    clock::wall_ms().saturating_sub(at.load(Ordering::Relaxed)) < WATCH_WINDOW_MS
 }
 
-/// What its last report says of its role, with what was agreed on since: right after a change reports are older than that.
+/// The reported role, corrected by the replicated state. Right after a change of primary, reports are stale.
 fn role_of(id: MemberId, report: &Report, state: &ClusterState) -> Role {
-    let serves = state.names(id, state.epoch) && state.phase_of(state.epoch) == Some(&Phase::Serving);
+    let is_serving = state.is_primary_in(id, state.epoch) && state.phase_of(state.epoch) == Some(&Phase::Serving);
     match report.role {
         Role::Primary if report.epoch < state.epoch => Role::Detached,
-        Role::Promoting | Role::Frozen | Role::Replica if serves && report.vacated < state.epoch => Role::Primary,
+        Role::Promoting | Role::Frozen | Role::Replica if is_serving && report.vacated < state.epoch => Role::Primary,
         role => role,
     }
 }
@@ -304,30 +301,32 @@ fn backlog_warning(apply_ms: u64, state: &ClusterState) -> Option<String> {
     })
 }
 
-/// What a person should mend though the member works.
+/// Problems that an operator should fix although the member works.
 fn warnings(id: MemberId, report: &Report, state: &ClusterState) -> Vec<String> {
-    let mut words = report.warnings.clone();
-    words.extend(apply_ms(id, report, state).and_then(|ms| backlog_warning(ms, state)));
-    // The server outside is no member, and may be older than any.
-    if let Some(engine) = state.engine().filter(|_| !id.is_outside()) {
-        words.extend(Some(versions::judge(engine, &report.version).message).filter(|message| !message.is_empty()));
+    let mut messages = report.warnings.clone();
+    messages.extend(apply_ms(id, report, state).and_then(|ms| backlog_warning(ms, state)));
+    // The source server is not a member, and may run an unsupported older version.
+    if let Some(engine) = state.engine().filter(|_| !id.is_source()) {
+        messages.extend(Some(versions::check_version(engine, &report.version).message).filter(|message| !message.is_empty()));
     }
-    if report.clock_ahead_ms.unsigned_abs() > CLOCKS_DIFFER_MS {
+    if report.clock_ahead_ms.unsigned_abs() > MAX_SKEW_MS {
         let seconds = report.clock_ahead_ms / 1000;
-        let word = if seconds < 0 { "behind" } else { "ahead of" };
-        words.push(format!(
-            "the clock of {id} is {} s {word} the leader's: synchronise the clocks of both hosts",
+        let direction = if seconds < 0 { "behind" } else { "ahead of" };
+        messages.push(format!(
+            "the clock of {id} is {} s {direction} the leader's: synchronise the clocks of both hosts",
             seconds.unsigned_abs()
         ));
     }
-    let left = report.certificate.as_ref().map(|certificate| certificate.ends.saturating_sub(clock::wall_ms() / 1000) / 86_400);
-    if let Some(days) = left.filter(|days| *days < ENDS_SOON) {
-        words.push(format!("the certificate of {id}, or its CA, expires in {days} days: renew it with `regentctl certs rotate`"));
+    let days_left =
+        report.certificate.as_ref().map(|certificate| certificate.ends.saturating_sub(clock::wall_ms() / 1000) / 86_400);
+    if let Some(days) = days_left.filter(|days| *days < CERT_WARNING_DAYS) {
+        messages
+            .push(format!("the certificate of {id}, or its CA, expires in {days} days: renew it with `regentctl certs rotate`"));
     }
-    words
+    messages
 }
 
-fn view_of(id: MemberId, report: &Report, state: &ClusterState, base: Option<&Position>) -> MemberView {
+fn view_of(id: MemberId, report: &Report, state: &ClusterState, primary_pos: Option<&Position>) -> MemberView {
     let info = state.members.get(&id);
     let primary = state.primary.as_ref().is_some_and(|primary| primary.member == id);
     MemberView {
@@ -343,8 +342,8 @@ fn view_of(id: MemberId, report: &Report, state: &ClusterState, base: Option<&Po
         server_tls: None,
         client_rules: String::new(),
         life: report.life,
-        lag: match (&report.position, base) {
-            (Some(position), Some(base)) if !primary => position.missing_from(base),
+        lag: match (&report.position, primary_pos) {
+            (Some(position), Some(primary_pos)) if !primary => position.missing_from(primary_pos),
             _ => None,
         },
         lag_ms: report.lag_ms.filter(|_| !primary),
@@ -359,7 +358,7 @@ fn view_of(id: MemberId, report: &Report, state: &ClusterState, base: Option<&Po
         in_sync_set: state.sync.members.contains(&id),
         leader: false,
         age_ms: None,
-        why_not: why_not(report),
+        why_not: unhealthy_reason(report),
         warnings: warnings(id, report, state),
         version: report.version.clone(),
         builds: report.builds.clone(),
@@ -385,19 +384,19 @@ fn view_of(id: MemberId, report: &Report, state: &ClusterState, base: Option<&Po
     }
 }
 
-fn why_not(report: &Report) -> String {
-    let differs = report.verify.as_ref().map(|verify| verify.trouble()).unwrap_or_default();
+fn unhealthy_reason(report: &Report) -> String {
+    let mismatch = report.verify.as_ref().map(|verify| verify.warning()).unwrap_or_default();
     match report.trouble.as_str() {
-        "" if differs.is_empty() && report.draining => "draining: clients of the former primary are disconnected".to_owned(),
-        "" => differs,
-        // It says so itself: the member is to be copied.
-        trouble if differs.is_empty() || Reason::DataMismatch.is_in(trouble) => trouble.to_owned(),
-        trouble => format!("{trouble}; {differs}"),
+        "" if mismatch.is_empty() && report.draining => "draining: clients of the former primary are disconnected".to_owned(),
+        "" => mismatch,
+        // The report already mentions the mismatch if the member is to be recloned.
+        problem if mismatch.is_empty() || Reason::DataMismatch.is_in(problem) => problem.to_owned(),
+        problem => format!("{problem}; {mismatch}"),
     }
 }
 
 /// A record in one line, for logs.
-pub(crate) fn words(record: &Record) -> String {
+pub(crate) fn summarize(record: &Record) -> String {
     format!("ballot {} newest {} vacated {} frozen {:?}", record.ballot, record.newest, record.vacated, record.frozen)
 }
 
@@ -415,10 +414,10 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_minutes_apart_is_told_and_one_that_is_near_is_not() {
-        let said =
+    fn only_a_large_clock_skew_causes_a_warning() {
+        let warnings_at =
             |clock_ahead_ms| warnings(MemberId(2), &Report { clock_ahead_ms, ..Report::default() }, &ClusterState::default());
-        assert_eq!(said(100), [""; 0]);
-        assert!(said(-300_000).iter().any(|words| words.contains("m2 is 300 s behind")));
+        assert_eq!(warnings_at(100), [""; 0]);
+        assert!(warnings_at(-300_000).iter().any(|text| text.contains("m2 is 300 s behind")));
     }
 }

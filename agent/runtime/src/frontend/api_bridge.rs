@@ -12,30 +12,25 @@ use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-/// A backend whose work is done in the runtime that it was made in.
+/// Runs a backend's async calls in the runtime in which the bridge was created.
 pub(crate) struct ApiBridge<B> {
-    home: Handle,
+    runtime: Handle,
     backend: Arc<B>,
 }
 
-/// What was begun ends with whoever waits for it.
+/// Aborts the task when its caller stops waiting.
 struct AbortOnDrop<T>(JoinHandle<T>);
-
-// === impl ApiBridge ===
 
 impl<B: Backend + 'static> ApiBridge<B> {
     /// Call it within the runtime where `backend` belongs.
     pub(crate) fn new(backend: B) -> Self {
-        Self { home: Handle::current(), backend: Arc::new(backend) }
+        Self { runtime: Handle::current(), backend: Arc::new(backend) }
     }
 
-    /// `None`: the agent ends.
-    async fn run<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
-        &self,
-        errand: impl FnOnce(Arc<B>) -> F,
-    ) -> Option<T> {
-        let mut errand = AbortOnDrop(self.home.spawn(errand(Arc::clone(&self.backend))));
-        (&mut errand.0).await.ok()
+    /// Returns `None` if the agent is shutting down.
+    async fn run<T: Send + 'static, F: Future<Output = T> + Send + 'static>(&self, task: impl FnOnce(Arc<B>) -> F) -> Option<T> {
+        let mut task = AbortOnDrop(self.runtime.spawn(task(Arc::clone(&self.backend))));
+        (&mut task.0).await.ok()
     }
 }
 
@@ -54,8 +49,8 @@ impl<B: Backend + 'static> Backend for ApiBridge<B> {
     }
 
     async fn told_cluster(&self) -> ClusterView {
-        let told = self.run(|backend| async move { backend.told_cluster().await }).await;
-        told.unwrap_or_else(|| self.cluster())
+        let view = self.run(|backend| async move { backend.told_cluster().await }).await;
+        view.unwrap_or_else(|| self.cluster())
     }
 
     fn settings(&self) -> Settings {
@@ -64,7 +59,7 @@ impl<B: Backend + 'static> Backend for ApiBridge<B> {
 
     async fn check_settings(&self, settings: &Settings) -> Result<(), ActError> {
         let settings = settings.clone();
-        self.run(|backend| async move { backend.check_settings(&settings).await }).await.unwrap_or_else(|| Err(ends()))
+        self.run(|backend| async move { backend.check_settings(&settings).await }).await.unwrap_or_else(|| Err(shutting_down()))
     }
 
     fn server(&self) -> ServerFacts {
@@ -84,11 +79,11 @@ impl<B: Backend + 'static> Backend for ApiBridge<B> {
     }
 
     async fn restore(&self) -> Result<Option<RestoreStatus>, ActError> {
-        self.run(|backend| async move { backend.restore().await }).await.unwrap_or_else(|| Err(ends()))
+        self.run(|backend| async move { backend.restore().await }).await.unwrap_or_else(|| Err(shutting_down()))
     }
 
     async fn act(&self, action: Action) -> Result<Value, ActError> {
-        self.run(|backend| async move { backend.act(action).await }).await.unwrap_or_else(|| Err(ends()))
+        self.run(|backend| async move { backend.act(action).await }).await.unwrap_or_else(|| Err(shutting_down()))
     }
 
     fn set_log_level(&self, filter: &str) -> Result<(), String> {
@@ -96,8 +91,8 @@ impl<B: Backend + 'static> Backend for ApiBridge<B> {
     }
 }
 
-/// It may have been done.
-fn ends() -> ActError {
+/// The outcome is unknown, because the action may have completed.
+fn shutting_down() -> ActError {
     ActError::Unknown("this agent is shutting down: check the status on another member before you retry".to_owned())
 }
 

@@ -3,28 +3,25 @@
 use std::sync::Arc;
 
 use regent_api::Certificates;
-use regent_consensus::{Agreed, Holder, Tls};
+use regent_consensus::{AppliedState, Holder, Tls};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
 
-/// The member's certificates, for its API.
 #[derive(Debug)]
 pub(crate) struct ApiCertificates {
     tls: Tls,
-    /// Who belongs to the cluster; none for a member-to-be.
-    agreed: Option<watch::Receiver<Agreed>>,
+    /// The replicated state, for checking membership. `None` on a joining member.
+    state: Option<watch::Receiver<AppliedState>>,
 }
-
-// === impl ApiCertificates ===
 
 impl ApiCertificates {
     pub(crate) fn new(tls: Tls) -> Self {
-        Self { tls, agreed: None }
+        Self { tls, state: None }
     }
 
-    pub(crate) fn of_member(tls: Tls, agreed: watch::Receiver<Agreed>) -> Self {
-        Self { tls, agreed: Some(agreed) }
+    pub(crate) fn of_member(tls: Tls, state: watch::Receiver<AppliedState>) -> Self {
+        Self { tls, state: Some(state) }
     }
 }
 
@@ -40,16 +37,16 @@ impl Certificates for ApiCertificates {
         }
     }
 
-    /// People with `client.pem` and members of this cluster; a member-to-be may only ask to be taken in, and one that was removed not even that.
+    /// Allows `client.pem` and this cluster's members. A joining member may only request admission, and a removed one nothing.
     fn may_change(&self, verified: &[CertificateDer<'_>]) -> bool {
-        let is_spent = |member| self.agreed.as_ref().is_some_and(|agreed| agreed.borrow().state.is_spent(member));
-        let named = self.tls.peer_name(Some(verified)).is_ok_and(|name| match name.holder {
+        let is_removed = |member| self.state.as_ref().is_some_and(|state| state.borrow().state.is_removed(member));
+        let is_allowed = self.tls.peer_name(Some(verified)).is_ok_and(|name| match name.holder {
             Holder::Client => true,
-            Holder::Member(member) => !is_spent(member),
+            Holder::Member(member) => !is_removed(member),
             Holder::Newcomer => false,
         });
-        // Since its handshake its CA may have been dropped.
-        named && self.tls.check_peer(verified).is_ok()
+        // The certificate's CA may have been dropped since the handshake.
+        is_allowed && self.tls.check_peer(verified).is_ok()
     }
 }
 
@@ -63,13 +60,13 @@ mod tests {
 
     use super::*;
 
-    fn made(cluster: &str) -> tempfile::TempDir {
+    fn create_certs(cluster: &str) -> tempfile::TempDir {
         let dir = tempfile::tempdir().expect("directory");
         certs::create(dir.path(), cluster, &[(1, "db-1".to_owned())]).expect("certificates");
         dir
     }
 
-    fn port(dir: &Path) -> ApiCertificates {
+    fn load_api(dir: &Path) -> ApiCertificates {
         let files = certs::files(dir, MemberId(1));
         ApiCertificates::new(Tls::load(&files.ca, &files.cert, &files.key).expect("certificates"))
     }
@@ -79,28 +76,28 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_of_a_dropped_ca_gives_no_right_on_the_connection_that_it_has() {
-        let dir = made("shop");
+    fn dropping_a_ca_revokes_access_on_open_connections() {
+        let dir = create_certs("shop");
         let files = certs::files(dir.path(), MemberId(1));
         let tls = Tls::load(&files.ca, &files.cert, &files.key).expect("certificates");
-        let (port, client) = (ApiCertificates::new(tls.clone()), read(&dir.path().join("client.pem")));
-        certs::begin(dir.path()).expect("a new CA");
+        let (api, client) = (ApiCertificates::new(tls.clone()), read(&dir.path().join("client.pem")));
+        certs::begin_rotation(dir.path()).expect("a new CA");
         certs::renew(dir.path()).expect("new certificates");
         tls.reload().expect("both are believed");
-        assert!(port.may_change(&client));
-        certs::end(dir.path()).expect("the old CA is dropped");
+        assert!(api.may_change(&client));
+        certs::finish_rotation(dir.path()).expect("the old CA is dropped");
         tls.reload().expect("one is believed");
-        assert!(!port.may_change(&client));
+        assert!(!api.may_change(&client));
     }
 
     #[test]
-    fn people_and_members_of_the_cluster_may_change_it_and_nobody_else() {
-        let (dir, other) = (made("shop"), made("bakery"));
-        let port = port(dir.path());
-        assert!(port.may_change(&read(&dir.path().join("client.pem"))));
-        assert!(port.may_change(&read(&dir.path().join("m1.pem"))));
-        assert!(!port.may_change(&read(&other.path().join("client.pem"))), "another cluster's");
-        assert!(!port.may_change(&read(&dir.path().join("ca.pem"))), "no name");
-        assert!(!port.may_change(&[]));
+    fn only_client_and_member_certificates_of_the_cluster_may_change_it() {
+        let (dir, other) = (create_certs("shop"), create_certs("bakery"));
+        let api = load_api(dir.path());
+        assert!(api.may_change(&read(&dir.path().join("client.pem"))));
+        assert!(api.may_change(&read(&dir.path().join("m1.pem"))));
+        assert!(!api.may_change(&read(&other.path().join("client.pem"))), "another cluster's");
+        assert!(!api.may_change(&read(&dir.path().join("ca.pem"))), "no name");
+        assert!(!api.may_change(&[]));
     }
 }

@@ -36,20 +36,19 @@ use crate::server::preflight::Preflight;
 use crate::shared::Shared;
 use crate::standby::logical;
 
-/// A change is agreed on within this, or its outcome is unknown.
-const ACT: Duration = Duration::from_secs(5);
-/// An election is over within this, if a majority is there.
-const LEADER: Duration = Duration::from_secs(2);
-/// The leader's view of the cluster is waited for this long; somebody looks, so a bare list would only puzzle.
-const TOLD: Duration = Duration::from_millis(1500);
-/// One question to the leader, or to this agent's own loop.
-const ASK: Duration = Duration::from_millis(600);
-/// How often the agent's own view is looked at meanwhile.
-const LOOK: Duration = Duration::from_millis(20);
-/// The loop has turned within this, or the agent is not alive.
-pub(crate) const ALIVE: Duration = Duration::from_secs(5);
+/// After this, a proposal's outcome is unknown.
+const ACTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// With a quorum, an election completes within this.
+const LEADER_WAIT: Duration = Duration::from_secs(2);
+/// How long a status request waits for the leader's view. A member list without reports would confuse operators.
+const VIEW_TIMEOUT: Duration = Duration::from_millis(1500);
+/// For one request to the leader or to the local event loop.
+const RPC_TIMEOUT: Duration = Duration::from_millis(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The agent is alive if its event loop has run within this.
+pub(crate) const LIVENESS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The agent at work, for its API.
+/// The API backend of an admitted member.
 pub(crate) struct AgentBackend {
     shared: Arc<Shared>,
     preflight: Preflight,
@@ -81,23 +80,21 @@ pub(crate) fn serve(
     Ok(Api::start_for_member(options, backend, metrics, services)?)
 }
 
-/// The leader's view, with what this member alone knows of itself.
-fn with_own(mut told: ClusterView, own: &ClusterView, me: MemberId) -> ClusterView {
-    let mine = own.members.iter().find(|member| member.id == me);
-    if let (Some(place), Some(mine)) = (told.members.iter_mut().find(|member| member.id == me), mine) {
-        // The leader compares clocks and versions.
-        *place = MemberView { warnings: std::mem::take(&mut place.warnings), ..mine.clone() };
+/// Merges the details that only this member knows about itself into the leader's view.
+fn merge_local(mut view: ClusterView, local: &ClusterView, me: MemberId) -> ClusterView {
+    let own = local.members.iter().find(|member| member.id == me);
+    if let (Some(entry), Some(own)) = (view.members.iter_mut().find(|member| member.id == me), own) {
+        // Keeps the leader's warnings, because it compares clocks and versions.
+        *entry = MemberView { warnings: std::mem::take(&mut entry.warnings), ..own.clone() };
     }
-    told.sync.attached = own.sync.attached.or(told.sync.attached);
-    told
+    view.sync.attached = local.sync.attached.or(view.sync.attached);
+    view
 }
 
-/// Whether a leader has had a report of another member: a new one knows nothing yet.
-fn heard(view: &ClusterView, leader: MemberId) -> bool {
+/// Whether the leader has a report from any other member. A new leader has none.
+fn has_reports(view: &ClusterView, leader: MemberId) -> bool {
     view.members.iter().any(|member| member.id != leader && member.age_ms.is_some())
 }
-
-// === impl AgentBackend ===
 
 impl AgentBackend {
     pub(crate) fn new(config: &Config, shared: Arc<Shared>, engine: Option<Arc<dyn DatabaseEngine>>, logs: LogControl) -> Self {
@@ -105,39 +102,39 @@ impl AgentBackend {
         Self { preflight: Preflight { shared: Arc::clone(&shared), engine }, shared, logs, base_backup_refusal }
     }
 
-    /// The agent's own view, made for this question; the last one if its loop does not answer in time.
-    async fn cluster_now(&self) -> ClusterView {
+    /// A fresh view from the event loop, or the cached one if the loop does not reply in time.
+    async fn local_view(&self) -> ClusterView {
         let (sender, receiver) = oneshot::channel();
-        let ask = async {
-            self.shared.send(Event::ShowCluster(sender)).await;
+        let request = async {
+            self.shared.send(Event::GetCluster(sender)).await;
             receiver.await.ok()
         };
-        timeout(ASK, ask).await.ok().flatten().unwrap_or_else(|| self.cluster())
+        timeout(RPC_TIMEOUT, request).await.ok().flatten().unwrap_or_else(|| self.cluster())
     }
 
     /// The leader's view. Most of it is the history, which this member has itself unless it is behind.
-    async fn cluster_of(&self, leader: MemberId) -> Option<ClusterView> {
-        let with_history = |told: ClusterView| {
+    async fn leader_view(&self, leader: MemberId) -> Option<ClusterView> {
+        let with_history = |view: ClusterView| {
             let state = Arc::clone(&self.shared.consensus().state().borrow().state);
-            Some(ClusterView { history: state.history_ending(told.history)?, ..told })
+            Some(ClusterView { history: state.history_with_tail(view.history)?, ..view })
         };
-        self.shared.picture_of(leader, ASK, with_history).await
+        self.shared.leader_view(leader, RPC_TIMEOUT, with_history).await
     }
 
-    fn shot(&self) -> Arc<(MemberView, ClusterView)> {
+    fn snapshot(&self) -> Arc<(MemberView, ClusterView)> {
         Arc::clone(&self.shared.snapshot.read().unwrap_or_else(std::sync::PoisonError::into_inner))
     }
 
-    /// Waits a moment for one: the leadership moves away from each new primary, and nobody leads meanwhile.
+    /// Waits briefly for a Raft leader. There is none while the leadership moves away from a new primary.
     async fn leader(&self) -> Result<MemberId, ActError> {
         let mut leadership = self.shared.consensus().leadership();
-        let known = timeout(LEADER, leadership.wait_for(|now| now.leader.is_some())).await;
-        let leader = known.ok().and_then(|seen| seen.ok()?.leader);
+        let known = timeout(LEADER_WAIT, leadership.wait_for(|state| state.leader.is_some())).await;
+        let leader = known.ok().and_then(|result| result.ok()?.leader);
         leader.ok_or_else(|| ActError::Unavailable("there is no Raft leader: a majority of the agents must be up".to_owned()))
     }
 
     async fn propose(&self, command: Command) -> Result<Value, ActError> {
-        match self.shared.consensus().propose(command, ACT).await {
+        match self.shared.consensus().propose(command, ACTION_TIMEOUT).await {
             Ok(Applied::Rejected(rejection)) => Err(ActError::Conflict(rejection.to_string())),
             Ok(applied) => Ok(json!({ "result": applied.to_string() })),
             Err(error @ (ProposeError::NotLeader(_) | ProposeError::Timeout(_))) => Err(ActError::Unavailable(error.to_string())),
@@ -150,41 +147,41 @@ impl AgentBackend {
 #[async_trait]
 impl Backend for AgentBackend {
     fn member(&self) -> MemberView {
-        self.shot().0.clone()
+        self.snapshot().0.clone()
     }
 
     fn cluster(&self) -> ClusterView {
-        self.shared.cluster_wanted.store(clock::wall_ms(), Ordering::Relaxed);
+        self.shared.watched_ms.store(clock::wall_ms(), Ordering::Relaxed);
         let state = Arc::clone(&self.shared.consensus().state().borrow().state);
-        ClusterView { history: state.history.iter().cloned().collect(), ..self.shot().1.clone() }
+        ClusterView { history: state.history.iter().cloned().collect(), ..self.snapshot().1.clone() }
     }
 
     fn glance(&self) -> ClusterView {
-        self.shared.cluster_glanced.store(clock::wall_ms(), Ordering::Relaxed);
-        self.shot().1.clone()
+        self.shared.scraped_ms.store(clock::wall_ms(), Ordering::Relaxed);
+        self.snapshot().1.clone()
     }
 
-    /// What a command has reported is seen by whoever looks next, at any member: the leader is asked, not remembered.
+    /// Queries the leader instead of a cache, so that a completed command is visible on every member.
     async fn told_cluster(&self) -> ClusterView {
-        let until = Instant::now() + TOLD;
+        let deadline = Instant::now() + VIEW_TIMEOUT;
         let me = self.shared.me;
         loop {
-            let view = self.cluster_now().await;
-            // During an election nobody leads either, but somebody will in a moment.
-            let alone = view.members.len() < 2 || self.shared.cut_off.load(Ordering::Relaxed);
-            let leads = view.leader == Some(me);
-            if alone || (leads && heard(&view, me)) || Instant::now() >= until {
+            let view = self.local_view().await;
+            // A missing leader alone is no reason to give up, because an election ends soon.
+            let is_isolated = view.members.len() < 2 || self.shared.cut_off.load(Ordering::Relaxed);
+            let is_leader = view.leader == Some(me);
+            if is_isolated || (is_leader && has_reports(&view, me)) || Instant::now() >= deadline {
                 return recheck::primary(&self.shared, view).await;
             }
-            if let Some(leader) = view.leader.filter(|_| !leads)
-                && let Some(told) = self.cluster_of(leader).await
-                && told.leader == Some(leader)
-                && !view.is_newer(&told)
-                && heard(&told, leader)
+            if let Some(leader) = view.leader.filter(|_| !is_leader)
+                && let Some(remote) = self.leader_view(leader).await
+                && remote.leader == Some(leader)
+                && !view.is_newer(&remote)
+                && has_reports(&remote, leader)
             {
-                return recheck::primary(&self.shared, with_own(told, &view, me)).await;
+                return recheck::primary(&self.shared, merge_local(remote, &view, me)).await;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -193,29 +190,29 @@ impl Backend for AgentBackend {
     }
 
     async fn check_settings(&self, settings: &Settings) -> Result<(), ActError> {
-        let chosen = settings.acknowledge == Acknowledge::Memory && self.settings().acknowledge != Acknowledge::Memory;
-        if chosen {
-            self.check_memory().await?;
+        let enables_memory = settings.acknowledge == Acknowledge::Memory && self.settings().acknowledge != Acknowledge::Memory;
+        if enables_memory {
+            self.check_memory_ack().await?;
         }
         if settings.max_backlog_ms > 0 && self.settings().max_backlog_ms == 0 {
-            self.check_brake().await?;
+            self.check_throttle().await?;
         }
         if settings.stall_tolerance_ms > 0 && self.settings().stall_tolerance_ms == 0 {
-            self.check_known(|view| !view.knows_stall_tolerance && !view.id.is_outside()).await?;
+            self.check_supported(|view| !view.knows_stall_tolerance && !view.id.is_source()).await?;
         }
         match (self.settings().change_data_capture, settings.change_data_capture) {
-            (false, true) => self.check_capture().await?,
-            (true, false) => self.check_readers().await?,
+            (false, true) => self.check_cdc_on().await?,
+            (true, false) => self.check_cdc_off().await?,
             _ => {}
         }
-        let times = |settings: &Settings| (settings.lease_ms, settings.rpc_timeout_ms, settings.stop_budget_ms);
-        if times(settings) == times(&self.settings()) {
+        let timings = |settings: &Settings| (settings.lease_ms, settings.rpc_timeout_ms, settings.stop_budget_ms);
+        if timings(settings) == timings(&self.settings()) {
             return Ok(());
         }
         let members = self.told_cluster().await.members;
         let older = members.iter().filter(|member| !member.knows_stall_tolerance);
         let slowest = older.map(|member| member.election_max_ms).max().unwrap_or_default();
-        settings.check_running(slowest).map_err(|unsafe_now| ActError::Conflict(unsafe_now.to_string()))
+        settings.check_running(slowest).map_err(|error| ActError::Conflict(error.to_string()))
     }
 
     fn server(&self) -> ServerFacts {
@@ -226,55 +223,55 @@ impl Backend for AgentBackend {
 
     fn site(&self) -> SiteView {
         let beginnings = self.shared.consensus().state().borrow().state.beginnings.clone();
-        SiteView { servers: self.shared.servers(), beginnings }
+        SiteView { servers: self.shared.server_tls(), beginnings }
     }
 
     fn alive(&self) -> bool {
-        let turned = Duration::from_millis(self.shared.turned_ms.load(Ordering::Relaxed));
-        clock::now().raw.saturating_sub(turned) < ALIVE
+        let last_loop = Duration::from_millis(self.shared.last_loop_ms.load(Ordering::Relaxed));
+        clock::now().raw.saturating_sub(last_loop) < LIVENESS_TIMEOUT
     }
 
     async fn backups(&self) -> Option<BackupStatus> {
         let directory = self.shared.exchange.clone();
-        // A disk that hangs holds up nothing but this answer.
-        let told = tokio::task::spawn_blocking(move || backup_status::read(&directory));
-        timeout(ASK, told).await.ok()?.ok()?
+        // A hung disk delays only this request.
+        let status = tokio::task::spawn_blocking(move || backup_status::read(&directory));
+        timeout(RPC_TIMEOUT, status).await.ok()?.ok()?
     }
 
     async fn restore(&self) -> Result<Option<RestoreStatus>, ActError> {
-        let (home, exchange) = (self.shared.home.clone(), self.shared.exchange.clone());
-        let told = tokio::task::spawn_blocking(move || restore::told(&home, &exchange));
-        let told = timeout(ASK, told).await.ok().and_then(Result::ok);
-        told.ok_or_else(|| ActError::Unavailable("disk I/O timed out on this member: try again".to_owned()))
+        let (home, exchange) = (self.shared.agent_dir.clone(), self.shared.exchange.clone());
+        let status = tokio::task::spawn_blocking(move || restore::status(&home, &exchange));
+        let status = timeout(RPC_TIMEOUT, status).await.ok().and_then(Result::ok);
+        status.ok_or_else(|| ActError::Unavailable("disk I/O timed out on this member: try again".to_owned()))
     }
 
     async fn act(&self, action: Action) -> Result<Value, ActError> {
         tracing::info!(?action, "API action requested");
         self.check_not_stopped(&action)?;
         match action {
-            Action::Switchover { take_over: true, dry_run, .. } if self.shared.moving_in.is_wanted() => {
-                logical::take_over(&self.shared, false, dry_run).await
+            Action::Switchover { take_over: true, dry_run, .. } if self.shared.migration.is_configured() => {
+                logical::cut_over(&self.shared, false, dry_run).await
             }
-            Action::Failover { take_over: true, allow_data_loss, dry_run, .. } if self.shared.moving_in.is_wanted() => {
-                logical::take_over(&self.shared, allow_data_loss, dry_run).await
+            Action::Failover { take_over: true, allow_data_loss, dry_run, .. } if self.shared.migration.is_configured() => {
+                logical::cut_over(&self.shared, allow_data_loss, dry_run).await
             }
-            Action::Switchover { to, force, take_over, dry_run } => self.switchover(to, force, take_over, dry_run).await,
-            Action::Failover { to, allow_data_loss, take_over, dry_run } => {
-                self.failover(to, allow_data_loss, take_over, dry_run).await
+            Action::Switchover { to, force, take_over: cutover, dry_run } => self.switchover(to, force, cutover, dry_run).await,
+            Action::Failover { to, allow_data_loss, take_over: cutover, dry_run } => {
+                self.failover(to, allow_data_loss, cutover, dry_run).await
             }
-            Action::HandOver { to, dry_run } => self.hand_over(to, dry_run).await,
-            Action::TakeBack { epoch } => self.take_back(epoch).await,
+            Action::HandOver { to, dry_run } => self.demote_site(to, dry_run).await,
+            Action::TakeBack { epoch } => self.undo_demotion(epoch).await,
             Action::Pause(paused) => self.propose(Command::Pause { paused }).await,
             Action::SetStopped { stopped, dry_run } => self.set_stopped(stopped, dry_run).await,
             Action::SetSettings(settings) => self.propose(Command::SetSettings { settings }).await,
-            Action::Reinit { member, force } => self.reinit(member, force).await,
+            Action::Reinit { member, force } => self.reclone(member, force).await,
             Action::Verify { member } => self.verify(member).await,
-            Action::Cut(wish) => snapshot_barrier::ask(&self.shared, &self.cluster_now().await, &wish).await,
+            Action::Cut(request) => snapshot_barrier::handle(&self.shared, &self.local_view().await, &request).await,
             Action::Backup => self.backup().await,
-            Action::Renew(wish) => user_accounts::renew(&self.shared, &wish).await,
-            Action::Restore { wish, founding, options, dry_run } => {
+            Action::Renew(request) => user_accounts::rotate(&self.shared, &request).await,
+            Action::Restore { wish: request, founding: history_id, options, dry_run } => {
                 let cluster = self.told_cluster().await;
-                restore::ask(&self.preflight, &cluster, (&wish, founding, options), dry_run).await
+                restore::start(&self.preflight, &cluster, (&request, history_id, options), dry_run).await
             }
             Action::Recover { member, lost, dry_run } => self.recover(member, lost, dry_run).await,
             Action::Remove { member, force, dry_run } => self.remove(member, force, dry_run).await,

@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use regent_api::Metrics as Figures;
+use regent_api::Metrics as ApiMetrics;
 use regent_api::metrics::ARCHIVE_HISTORY;
 use regent_engine::{EngineError, Fault};
 
-/// The faults that do not pass by themselves.
-const LASTING: [Fault; 13] = [
+/// Faults that do not clear by themselves.
+const PERSISTENT: [Fault; 13] = [
     Fault::DiskFull,
     Fault::DiskFailed,
     Fault::Denied,
@@ -25,122 +25,117 @@ const LASTING: [Fault; 13] = [
     Fault::Rules,
     Fault::Reader,
 ];
-/// A person should mend them some day: nothing stands against the member, and nobody is woken.
-const SHOWN: [Fault; 2] = [Fault::CrashUnsafe, Fault::SettingsFile];
+/// These faults should be fixed eventually, but neither make the member unhealthy nor raise an alert.
+const WARNING_ONLY: [Fault; 2] = [Fault::CrashUnsafe, Fault::SettingsFile];
 
-/// Where something was found.
+/// The check that found a condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Source {
     /// A probe of the server, by its name.
     Probe(&'static str),
     /// The probe of the data volume.
     Disk,
-    /// The agent's account, on a server that is not to be stopped for it.
+    /// A login of the agent's account, where a failure must not stop the server.
     Account,
-    /// A look at the databases.
+    /// The periodic inspection of the databases.
     Review,
     /// The last operation.
     Operation,
-    /// The archive of the WAL.
+    /// The WAL archive.
     Archive,
-    /// People's own rules for clients.
+    /// The user's client authentication rules.
     Clients,
-    /// Readers of changes.
+    /// CDC consumers.
     Readers,
 }
 
-/// The conditions of one member.
 pub(crate) struct Conditions {
-    figures: Arc<Figures>,
-    found: Mutex<BTreeMap<Source, EngineError>>,
-    /// What an operation that takes long waits for, for people; empty: for nothing.
-    waits: Mutex<String>,
+    metrics: Arc<ApiMetrics>,
+    active: Mutex<BTreeMap<Source, EngineError>>,
+    /// What a long operation is waiting for, or empty.
+    wait_reason: Mutex<String>,
 }
 
-// === impl Conditions ===
-
 impl Conditions {
-    pub(crate) fn new(figures: Arc<Figures>) -> Self {
-        Self { figures, found: Mutex::default(), waits: Mutex::default() }
+    pub(crate) fn new(metrics: Arc<ApiMetrics>) -> Self {
+        Self { metrics, active: Mutex::default(), wait_reason: Mutex::default() }
     }
 
-    /// The figures of this member.
-    pub(crate) fn metrics(&self) -> &Figures {
-        &self.figures
+    pub(crate) fn metrics(&self) -> &ApiMetrics {
+        &self.metrics
     }
 
-    /// The newest result from one source.
-    pub(crate) fn note(&self, source: Source, error: Option<&EngineError>) {
-        let error = error.filter(|error| LASTING.contains(&error.fault) || SHOWN.contains(&error.fault));
-        let mut found = self.lock();
-        let before = found.get(&source).map(|error| error.fault);
+    /// Records the latest result from `source`.
+    pub(crate) fn record(&self, source: Source, error: Option<&EngineError>) {
+        let error = error.filter(|error| PERSISTENT.contains(&error.fault) || WARNING_ONLY.contains(&error.fault));
+        let mut active = self.lock();
+        let before = active.get(&source).map(|error| error.fault);
         if before == error.map(|error| error.fault) {
-            // A review names what is left.
+            // A review's message lists the remaining problems, so it is updated.
             if let (Source::Review, Some(error)) = (source, error) {
-                found.insert(source, error.clone());
+                active.insert(source, error.clone());
             }
             return;
         }
         match error {
             Some(error) => {
                 tracing::warn!(?source, %error, "Needs attention");
-                found.insert(source, error.clone());
+                active.insert(source, error.clone());
             }
             None => {
                 tracing::info!(?source, was = before.map(Fault::as_str), "Condition resolved");
-                found.remove(&source);
+                active.remove(&source);
             }
         }
-        for fault in LASTING {
-            self.figures.member.set_error(fault.as_str(), found.values().any(|error| error.fault == fault));
+        for fault in PERSISTENT {
+            self.metrics.member.set_error(fault.as_str(), active.values().any(|error| error.fault == fault));
         }
     }
 
-    /// An operation takes long, for this reason.
-    pub(crate) fn waits_for(&self, reason: &str) {
-        reason.clone_into(&mut self.waits.lock().unwrap_or_else(PoisonError::into_inner));
+    pub(crate) fn set_wait_reason(&self, reason: &str) {
+        reason.clone_into(&mut self.wait_reason.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// An operation on the local server ended.
+    /// Records the result of an operation on the local server.
     pub(crate) fn operation(&self, name: &'static str, error: Option<&EngineError>) {
         if error.is_some() {
-            self.figures.operations.failed(name);
+            self.metrics.operations.failed(name);
         }
-        self.note(Source::Operation, error);
+        self.record(Source::Operation, error);
     }
 
-    /// The archive of the WAL: how many histories it refused and that were left out, and what a human should know.
-    pub(crate) fn archive(&self, left_out: u32, trouble: Option<&EngineError>) {
-        (0..left_out).for_each(|_| self.figures.operations.failed(ARCHIVE_HISTORY));
-        self.note(Source::Archive, trouble);
+    /// Records the WAL archive's state. `skipped` counts the history files that it refused.
+    pub(crate) fn archive(&self, skipped: u32, error: Option<&EngineError>) {
+        (0..skipped).for_each(|_| self.metrics.operations.failed(ARCHIVE_HISTORY));
+        self.record(Source::Archive, error);
     }
 
-    /// What the data volume's probe found last.
-    pub(crate) fn disk(&self) -> Option<EngineError> {
+    /// The fault that the last probe of the data volume found.
+    pub(crate) fn disk_error(&self) -> Option<EngineError> {
         self.lock().get(&Source::Disk).cloned()
     }
 
-    /// The member's reason, with what the judgement of its health leaves out.
-    pub(crate) fn beside(&self, mut reason: String) -> String {
-        let counts = |source: &Source, error: &EngineError| *source != Source::Operation && !SHOWN.contains(&error.fault);
-        for (_, error) in self.lock().iter().filter(|(source, error)| counts(source, error)) {
+    /// Appends the conditions that the health evaluation omits to the member's `reason`.
+    pub(crate) fn append_to(&self, mut reason: String) -> String {
+        let applies = |source: &Source, error: &EngineError| *source != Source::Operation && !WARNING_ONLY.contains(&error.fault);
+        for (_, error) in self.lock().iter().filter(|(source, error)| applies(source, error)) {
             if !reason.contains(&error.detail) {
                 reason = if reason.is_empty() { error.to_string() } else { format!("{reason}; {error}") };
             }
         }
-        let waits = self.waits.lock().unwrap_or_else(PoisonError::into_inner);
-        if !waits.is_empty() && !reason.contains(waits.as_str()) {
-            reason = if reason.is_empty() { waits.clone() } else { format!("{reason}; {waits}") };
+        let wait = self.wait_reason.lock().unwrap_or_else(PoisonError::into_inner);
+        if !wait.is_empty() && !reason.contains(wait.as_str()) {
+            reason = if reason.is_empty() { wait.clone() } else { format!("{reason}; {wait}") };
         }
         reason
     }
 
-    /// What a person should mend though the member works.
+    /// Problems that an operator should fix although the member works.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        self.lock().values().filter(|error| SHOWN.contains(&error.fault)).map(ToString::to_string).collect()
+        self.lock().values().filter(|error| WARNING_ONLY.contains(&error.fault)).map(ToString::to_string).collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Source, EngineError>> {
-        self.found.lock().unwrap_or_else(PoisonError::into_inner)
+        self.active.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

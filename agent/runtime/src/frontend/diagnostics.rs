@@ -76,9 +76,9 @@ impl Diagnostics for AgentDiagnostics {
             Topic::Resources => self.inspector.resources().await,
             Topic::Endpoints => Ok(self.endpoints()),
             Topic::AddressRules => {
-                let mut found = address_rules::collect(&self.config, self.shared.me, self.engine.as_deref()).await;
-                found.forwarders.extend(self.shared.proxies.forwarders());
-                Ok(json!(found))
+                let mut rules = address_rules::collect(&self.config, self.shared.me, self.engine.as_deref()).await;
+                rules.forwarders.extend(self.shared.proxies.forwarders());
+                Ok(json!(rules))
             }
             Topic::Notifications => Ok(self.notifiers.iter().map(|notifier| json!(notifier.status())).collect()),
         }

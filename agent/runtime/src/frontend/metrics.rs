@@ -3,101 +3,99 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use regent_api::Metrics as Figures;
+use regent_api::Metrics as ApiMetrics;
 use regent_api::metrics::{LastFailover, Phase, RaftState};
 use regent_consensus::RaftView;
 use regent_core::message::RenewReply;
-use regent_core::state::{AppointReason, HistoryEntry, Outcome, Switchover};
+use regent_core::state::{HistoryEntry, Outcome, PromotionReason, Switchover};
 use regent_core::{ClusterState, Epoch, MemberId};
 
-/// All of them, with what is needed to count each event once.
+/// The exported metrics, and the state needed to count each event once.
 pub(crate) struct Metrics {
-    pub(crate) figures: Arc<Figures>,
+    pub(crate) exported: Arc<ApiMetrics>,
     me: MemberId,
     /// `None` before the first state.
-    counted: Mutex<Option<HistoryCursor>>,
+    cursor: Mutex<Option<HistoryCursor>>,
 }
 
-/// What was counted, or needs not be.
+/// How far the cluster history has been counted.
 struct HistoryCursor {
-    /// The newest epoch that was begun, or came to nothing.
+    /// The newest epoch whose promotion succeeded or failed.
     newest: Epoch,
     /// The switchover that was under way in the last state.
-    asked: Option<Switchover>,
+    request: Option<Switchover>,
     /// The last failover that was counted.
     last: Option<Epoch>,
 }
 
-// === impl Metrics ===
-
 impl Metrics {
-    pub(crate) fn new(figures: Arc<Figures>, me: MemberId) -> Self {
-        Self { figures, me, counted: Mutex::new(None) }
+    pub(crate) fn new(exported: Arc<ApiMetrics>, me: MemberId) -> Self {
+        Self { exported, me, cursor: Mutex::new(None) }
     }
 
     pub(crate) fn probed(&self, name: &str, ms: f64, fault: Option<&str>) {
         match fault {
-            None => self.figures.probes.succeeded(name, millis(ms)),
-            Some(reason) => self.figures.probes.failed(name, reason),
+            None => self.exported.probes.succeeded(name, millis(ms)),
+            Some(reason) => self.exported.probes.failed(name, reason),
         }
     }
 
-    /// The leader answered a renewal, or a mere report.
-    pub(crate) fn renewed(&self, reply: &RenewReply, took: Duration) {
+    /// Records the leader's reply to a lease renewal or a plain report.
+    pub(crate) fn renewed(&self, reply: &RenewReply, elapsed: Duration) {
         match reply {
-            RenewReply::Granted { .. } => self.figures.lease.renewed(took),
+            RenewReply::Granted { .. } => self.exported.lease.renewed(elapsed),
             RenewReply::Denied { .. } => self.renew_failed("denied"),
             RenewReply::Noted { .. } => {}
         }
     }
 
     pub(crate) fn renew_failed(&self, reason: &str) {
-        self.figures.lease.renew_failed(reason);
+        self.exported.lease.renew_failed(reason);
     }
 
     pub(crate) fn fenced(&self, method: &str, ok: bool) {
-        self.figures.lease.fenced(method, ok);
+        self.exported.lease.fenced(method, ok);
     }
 
-    pub(crate) fn rejoined(&self, method: &str, ok: bool, took: Duration) {
-        self.figures.rejoin.ended(method, ok, took);
+    pub(crate) fn rejoined(&self, method: &str, ok: bool, elapsed: Duration) {
+        self.exported.rejoin.ended(method, ok, elapsed);
     }
 
-    /// Counts what this member has ended, each once, and nothing from before the agent's start: appointments to it, and
-    /// switchovers that left it primary.
-    pub(crate) fn history(&self, state: &ClusterState) {
-        let mut counted = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
-        let newest = counted.as_ref().map(|counted| counted.newest);
-        let (asked, last) = counted.take().map_or((None, None), |counted| (counted.asked, counted.last));
+    /// Counts this member's promotions, and the failed switchovers that left it primary. Each counts once, and none from before
+    /// the agent started.
+    pub(crate) fn count_history(&self, state: &ClusterState) {
+        let mut cursor = self.cursor.lock().unwrap_or_else(PoisonError::into_inner);
+        let newest = cursor.as_ref().map(|cursor| cursor.newest);
+        let (request, last) = cursor.take().map_or((None, None), |cursor| (cursor.request, cursor.last));
         let Some(newest) = newest else {
             let newest = state.history.back().map_or(Epoch(0), |entry| entry.epoch);
-            *counted = Some(HistoryCursor { newest, asked: state.switchover.clone(), last });
+            *cursor = Some(HistoryCursor { newest, request: state.switchover.clone(), last });
             return;
         };
-        let given_up = asked.as_ref().filter(|asked| asked.epoch == state.epoch && state.switchover.is_none());
-        if let Some(asked) = given_up.filter(|asked| state.names(self.me, asked.epoch)) {
-            self.figures.failover.ended(wanted(asked), false);
+        let aborted = request.as_ref().filter(|request| request.epoch == state.epoch && state.switchover.is_none());
+        if let Some(request) = aborted.filter(|request| state.is_primary_in(self.me, request.epoch)) {
+            self.exported.failover.ended(reason_for(request), false);
         }
-        let mut next = HistoryCursor { newest, asked: state.switchover.clone(), last };
+        let mut next = HistoryCursor { newest, request: state.switchover.clone(), last };
         let ended = |entry: &&HistoryEntry| matches!(entry.outcome, Outcome::Served | Outcome::Failed);
         for entry in state.history.iter().filter(ended).filter(|entry| entry.epoch > newest) {
             next.newest = entry.epoch;
-            if entry.member == self.me && entry.reason != AppointReason::Bootstrap {
-                self.count(state, entry, asked.as_ref().filter(|asked| asked.epoch.next() == entry.epoch));
+            if entry.member == self.me && entry.reason != PromotionReason::Bootstrap {
+                self.count(state, entry, request.as_ref().filter(|request| request.epoch.next() == entry.epoch));
                 next.last = Some(entry.epoch);
             }
         }
-        // The former primary may have told since what it had written last.
-        let last = state.newest_appointment().filter(|entry| entry.lost > 0 && next.last == Some(entry.epoch));
+        // The former primary may have reported its final position since, which changes the loss.
+        let last = state.last_promotion().filter(|entry| entry.lost > 0 && next.last == Some(entry.epoch));
         if let (Some(entry), Some(engine)) = (last, state.engine()) {
-            self.figures.failover.lost(engine, entry.lost);
+            self.exported.failover.set_lost(engine, entry.lost);
         }
-        *counted = Some(next);
+        *cursor = Some(next);
     }
 
-    fn count(&self, state: &ClusterState, entry: &HistoryEntry, asked: Option<&Switchover>) {
-        let failover = &self.figures.failover;
-        // The publication comes later, and is counted when it does.
+    fn count(&self, state: &ClusterState, entry: &HistoryEntry, request: Option<&Switchover>) {
+        let failover = &self.exported.failover;
+        // The publish phase ends later, and is recorded then.
         for phase in Phase::ALL.into_iter().filter(|phase| *phase != Phase::Publish) {
             if let Some(ms) = entry.phases_ms.get(phase.as_str()) {
                 failover.phase(phase, millis(*ms));
@@ -110,26 +108,26 @@ impl Metrics {
         if entry.is_planned_start() {
             return;
         }
-        if let Some(asked) = asked.filter(|_| entry.reason == AppointReason::Restart) {
-            // Rolled back: the old primary was appointed again.
-            failover.ended(wanted(asked), false);
+        if let Some(request) = request.filter(|_| entry.reason == PromotionReason::Restart) {
+            // Rolled back: the old primary was promoted again.
+            failover.ended(reason_for(request), false);
             return;
         }
         failover.ended(entry.reason, entry.outcome == Outcome::Served);
-        if let Some(engine) = state.engine().filter(|_| entry.reason != AppointReason::Switchover) {
+        if let Some(engine) = state.engine().filter(|_| entry.reason != PromotionReason::Switchover) {
             let timestamp_seconds = Duration::from_millis(entry.at_ms).as_secs_f64();
             let duration = millis(entry.until_writable_ms());
-            failover.last(engine, LastFailover { timestamp_seconds, duration, lost: entry.lost });
+            failover.set_last(engine, LastFailover { timestamp_seconds, duration, lost: entry.lost });
         }
     }
 
-    pub(crate) fn published(&self, took: Duration) {
-        self.figures.failover.phase(Phase::Publish, took);
+    pub(crate) fn published(&self, elapsed: Duration) {
+        self.exported.failover.phase(Phase::Publish, elapsed);
     }
 
-    /// `leader` as it is told to people: none once this agent is cut off.
+    /// `leader` is as in the status: `None` while this agent is cut off from the quorum.
     pub(crate) fn raft(&self, view: &RaftView, leader: Option<MemberId>) {
-        self.figures.raft.observe(&RaftState {
+        self.exported.raft.observe(&RaftState {
             is_leader: view.state == "leader",
             leader: leader.map(|leader| leader.0),
             term: view.term,
@@ -139,8 +137,8 @@ impl Metrics {
     }
 }
 
-fn wanted(asked: &Switchover) -> AppointReason {
-    if asked.allow_data_loss { AppointReason::Forced } else { AppointReason::Switchover }
+fn reason_for(request: &Switchover) -> PromotionReason {
+    if request.allow_data_loss { PromotionReason::Forced } else { PromotionReason::Switchover }
 }
 
 fn millis(ms: f64) -> Duration {
@@ -152,15 +150,15 @@ mod tests {
     use std::collections::BTreeMap;
 
     use regent_core::position::GtidSet;
-    use regent_core::state::{Appointment, Command, Created, MemberInfo};
+    use regent_core::state::{ClusterIdentity, Command, MemberInfo, PromotionDecision};
     use regent_core::{EngineKind, Position, Settings};
 
     use super::*;
 
     const ME: MemberId = MemberId(1);
 
-    fn appoint(state: &mut ClusterState, reason: AppointReason) {
-        let appointment = Appointment {
+    fn promote(state: &mut ClusterState, reason: PromotionReason) {
+        let promotion = PromotionDecision {
             member: ME,
             epoch: state.epoch,
             sync_version: state.sync.version,
@@ -177,22 +175,22 @@ mod tests {
             forced: false,
             life: None,
         };
-        state.apply(Command::Appoint(appointment));
+        state.apply(Command::Appoint(promotion));
         state.apply(Command::Serving { member: ME, epoch: state.epoch, phases_ms: BTreeMap::new() });
     }
 
-    fn ask(state: &mut ClusterState) -> u64 {
+    fn request_switchover(state: &mut ClusterState) -> u64 {
         let reason = "asked".to_owned();
         state.apply(Command::RequestSwitchover { epoch: state.epoch, to: None, allow_data_loss: false, reason });
-        state.switchover.as_ref().map_or(0, |asked| asked.id)
+        state.switchover.as_ref().map_or(0, |request| request.id)
     }
 
     #[test]
-    fn a_switchover_that_changes_nothing_has_failed_and_is_no_failover() {
-        let figures = Arc::new(Figures::register(&Figures::registry("shop", "db-1").unwrap()).unwrap());
-        let metrics = Metrics::new(Arc::clone(&figures), ME);
+    fn aborted_switchover_counts_as_failed_and_not_as_a_failover() {
+        let exported = Arc::new(ApiMetrics::register(&ApiMetrics::registry("shop", "db-1").unwrap()).unwrap());
+        let metrics = Metrics::new(Arc::clone(&exported), ME);
         let value = |name: &str, label: &str| {
-            let text = String::from_utf8(figures.encode().unwrap()).unwrap();
+            let text = String::from_utf8(exported.encode().unwrap()).unwrap();
             let line = text.lines().find(|line| line.starts_with(name) && line.contains(label)).unwrap();
             line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()
         };
@@ -205,27 +203,27 @@ mod tests {
         };
         let info = |id: u64| MemberInfo { name: format!("db-{id}"), ..MemberInfo::default() };
         let members = (1..=2).map(|id| (MemberId(id), info(id))).collect();
-        let created = Created { name: "shop".into(), cluster_id: "c".into(), generation: 1, engine: EngineKind::Mysql };
+        let created = ClusterIdentity { name: "shop".into(), cluster_id: "c".into(), generation: 1, engine: EngineKind::Mysql };
         let mut state = ClusterState::default();
         state.apply(Command::Create { created, settings: Settings::default(), members });
-        appoint(&mut state, AppointReason::Bootstrap);
-        metrics.history(&state);
+        promote(&mut state, PromotionReason::Bootstrap);
+        metrics.count_history(&state);
 
-        let id = ask(&mut state);
-        metrics.history(&state);
+        let id = request_switchover(&mut state);
+        metrics.count_history(&state);
         state.apply(Command::EndSwitchover { id, why: String::new(), at_ms: 0 });
-        metrics.history(&state);
+        metrics.count_history(&state);
         assert_eq!(counts(), [1.0, 0.0, 0.0], "given up");
 
-        ask(&mut state);
-        metrics.history(&state);
-        appoint(&mut state, AppointReason::Restart);
-        metrics.history(&state);
+        request_switchover(&mut state);
+        metrics.count_history(&state);
+        promote(&mut state, PromotionReason::Restart);
+        metrics.count_history(&state);
         assert_eq!(counts(), [2.0, 0.0, 0.0], "rolled back");
 
-        appoint(&mut state, AppointReason::Restart);
-        metrics.history(&state);
-        metrics.history(&state);
+        promote(&mut state, PromotionReason::Restart);
+        metrics.count_history(&state);
+        metrics.count_history(&state);
         assert_eq!(counts(), [2.0, 1.0, 2.0], "a server that crashed is restarted in place");
         assert_eq!(value("regent_write_outage_seconds_total", ""), 4.0, "the rollback and the restart");
     }

@@ -18,11 +18,11 @@ use tokio::sync::watch;
 
 use crate::tick;
 
-const LOOK: Duration = Duration::from_secs(10);
-const ANSWER: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Tells the router of them, for as long as the agent runs.
-pub(crate) fn keep(
+/// Keeps the router's list of these servers current.
+pub(crate) fn start(
     config: &Config,
     engine: &Arc<dyn DatabaseEngine>,
     state: watch::Receiver<Arc<ClusterState>>,
@@ -36,13 +36,13 @@ pub(crate) fn keep(
         let mut known = BTreeSet::new();
         loop {
             let servers = servers(&state.borrow());
-            let takes = ask(engine.as_ref(), servers, &known).await;
-            if takes != known {
-                tracing::info!(servers = ?takes, "Sending client addresses to these servers by the PROXY protocol");
-                router.tell_origins(takes.clone());
-                known = takes;
+            let accepting = probe_all(engine.as_ref(), servers, &known).await;
+            if accepting != known {
+                tracing::info!(servers = ?accepting, "Sending client addresses to these servers by the PROXY protocol");
+                router.set_proxy_protocol_servers(accepting.clone());
+                known = accepting;
             }
-            tick::rest(LOOK).await;
+            tick::sleep(PROBE_INTERVAL).await;
         }
     });
 }
@@ -51,16 +51,16 @@ fn servers(state: &ClusterState) -> Vec<(MemberId, String)> {
     state.databases().map(|(member, info)| (member, info.database_address.clone())).collect()
 }
 
-async fn ask(engine: &dyn DatabaseEngine, servers: Vec<(MemberId, String)>, known: &BTreeSet<String>) -> BTreeSet<String> {
-    let mut takes = BTreeSet::new();
-    let Some(proxy) = engine.proxy_protocol() else { return takes };
+async fn probe_all(engine: &dyn DatabaseEngine, servers: Vec<(MemberId, String)>, known: &BTreeSet<String>) -> BTreeSet<String> {
+    let mut accepting = BTreeSet::new();
+    let Some(proxy) = engine.proxy_protocol() else { return accepting };
     for (member, address) in servers {
         let Ok((host, port)) = split_address(&address) else { continue };
-        // One that does not answer is as it was.
-        let told = proxy.takes_origins(member, (&host, port), ANSWER).await;
-        if told.unwrap_or_else(|_| known.contains(&address)) {
-            takes.insert(address);
+        // An unreachable server keeps its previous result.
+        let result = proxy.takes_origins(member, (&host, port), PROBE_TIMEOUT).await;
+        if result.unwrap_or_else(|_| known.contains(&address)) {
+            accepting.insert(address);
         }
     }
-    takes
+    accepting
 }

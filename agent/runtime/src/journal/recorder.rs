@@ -1,4 +1,4 @@
-//! The journal's thread. It writes queued events, and looks at the cluster once a second.
+//! The journal's thread. It writes queued events, and observes the cluster once a second.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -21,15 +21,15 @@ use crate::data::restore;
 use crate::shared::Shared;
 
 const TICK: Duration = Duration::from_secs(1);
-/// If all agents die at once, the report overstates the outage by up to this many ticks.
+/// If all agents die at once, the SLA report overstates the outage by up to this many ticks.
 const CHECKPOINT_TICKS: u64 = 5;
 const DROPPED_TICKS: u64 = 60;
 const CHECKPOINT: &str = "checkpoint.json";
-/// A power cut can empty the checkpoint, which is not synced. This older copy is.
+/// A power loss can empty the checkpoint, which is not synced. This older copy is synced.
 const SYNCED_CHECKPOINT: &str = "checkpoint.synced.json";
 const SYNCED_TICKS: u64 = 12 * CHECKPOINT_TICKS;
 
-/// What the next agent continues from.
+/// The state from which a restarted agent resumes.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Checkpoint {
@@ -57,7 +57,7 @@ impl Recorder {
             config: Arc::clone(config),
             shared: Arc::clone(shared),
             backups: config.backup_plan(),
-            schedule: config.backup_plan().and_then(|backup| Schedule::read(backup.at.as_deref(), &config.cluster).ok()),
+            schedule: config.backup_plan().and_then(|backup| Schedule::parse(backup.at.as_deref(), &config.cluster).ok()),
             checkpoint: read(CHECKPOINT).or_else(|| read(SYNCED_CHECKPOINT)).unwrap_or_default(),
             offered: (0, 0),
             is_failing: false,
@@ -85,7 +85,7 @@ impl Recorder {
     }
 
     fn tick(&mut self, tick: u64) -> io::Result<()> {
-        let mut events = self.look();
+        let mut events = self.observe();
         if self.backups.is_some() && tick.is_multiple_of(CHECKPOINT_TICKS) {
             events.extend(self.checkpoint.watch.disposals(disposals::read(&self.shared.exchange)));
         }
@@ -105,7 +105,7 @@ impl Recorder {
         if tick.is_multiple_of(SYNCED_TICKS) {
             write_private(&self.journal.directory.join(SYNCED_CHECKPOINT), &checkpoint)?;
         }
-        self.offer()
+        self.update_outbox()
     }
 
     fn append(&self, events: impl IntoIterator<Item = (u64, Event)>) {
@@ -116,14 +116,14 @@ impl Recorder {
         }
     }
 
-    fn look(&mut self) -> Vec<(u64, Event)> {
+    fn observe(&mut self) -> Vec<(u64, Event)> {
         let (shared, now_ms, backup) = (&self.shared, clock::wall_ms(), self.backups.as_ref());
         if self.checkpoint.watch.needs_leader_view() {
-            shared.cluster_glanced.store(now_ms, Ordering::Relaxed);
+            shared.scraped_ms.store(now_ms, Ordering::Relaxed);
         }
         let snapshot = Arc::clone(&shared.snapshot.read().unwrap_or_else(PoisonError::into_inner));
         let state = Arc::clone(&shared.consensus().state().borrow().state);
-        let schedule = self.schedule.as_ref().filter(|_| !state.stands_by());
+        let schedule = self.schedule.as_ref().filter(|_| !state.is_standby());
         // The event loop takes this lock, so it is released before any file is read.
         let writable = !lock(&self.journal.uptime).is_overdue();
         self.checkpoint.watch.step(Status {
@@ -135,12 +135,12 @@ impl Recorder {
             writable,
             backups: backup.and_then(|_| backup_status::read(&shared.exchange)).as_ref(),
             archive_interval_ms: backup.map_or(0, |backup| backup.interval_s * 1000),
-            restore: restore::told(&shared.home, &shared.exchange).as_ref(),
-            next_backup_ms: &|after_ms| schedule?.next(clock::instant(after_ms)?)?.as_millisecond().try_into().ok(),
+            restore: restore::status(&shared.agent_dir, &shared.exchange).as_ref(),
+            next_backup_ms: &|after_ms| schedule?.next(clock::from_unix_ms(after_ms)?)?.as_millisecond().try_into().ok(),
         })
     }
 
-    fn offer(&mut self) -> io::Result<()> {
+    fn update_outbox(&mut self) -> io::Result<()> {
         if self.backups.is_none() || self.config.witness {
             return Ok(());
         }

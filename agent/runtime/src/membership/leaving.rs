@@ -19,138 +19,134 @@ use regent_core::MemberId;
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::state::Phase;
 use regent_node::config::Config;
-use regent_node::pod::Tenure;
+use regent_node::pod::ScaleDownCheck;
 use regent_node::state::record::RecordFile;
 use regent_sys::fs;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::joining::{JoinClient, Membership, addresses};
+use super::joining::{JoinClient, Membership, peer_addresses};
 use super::members;
 use crate::shared::Shared;
 
-/// Beside the Raft directory: the id that was removed.
-const NOTE: &str = "removed";
-/// The API server says within this whether the pod is one too many; else it is taken for one that comes back.
-const ASK_KUBERNETES: Duration = Duration::from_secs(5);
-/// The leader answers within this.
-const ASK: Duration = Duration::from_secs(2);
-/// Between two looks whether a successor serves.
-const LOOK: Duration = Duration::from_millis(50);
-/// Pause between two attempts.
-const AGAIN: Duration = Duration::from_millis(200);
-/// Every node's proxy has carried out a new primary within this, once it may: they gather changes for up to a second, or longer, as the
-/// delay of a hand-over tells.
-const PROXIES: Duration = Duration::from_millis(400);
-/// A successor serves this long after the own server has ended, or there is none.
-const SUCCESSOR: Duration = Duration::from_secs(3);
-/// How long the agent stays for it, once nothing else keeps it.
-const LIMIT: Duration = Duration::from_secs(60);
+/// A marker next to the Raft directory that holds the removed member ID.
+const MARKER: &str = "removed";
+/// For asking the API server whether the pod was scaled away. After a timeout, the pod is assumed to return.
+const KUBE_TIMEOUT: Duration = Duration::from_secs(5);
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Time for each node's Service proxy to apply a new primary. Before that they batch changes for a second or more, which
+/// `hand_over_delay_ms` reflects.
+const PROXY_SYNC_TIME: Duration = Duration::from_millis(400);
+/// How long to wait for a new primary after the local server has stopped.
+const SUCCESSOR_WAIT: Duration = Duration::from_secs(3);
+/// The longest that the departure alone delays the agent's exit.
+const MAX_EXIT_DELAY: Duration = Duration::from_secs(60);
 
-/// The end of a pod's member.
+/// What a member does when its pod terminates.
 pub(crate) struct Departure {
     shared: Arc<Shared>,
     config: Arc<Config>,
-    tenure: Tenure,
+    tenure: ScaleDownCheck,
     tls: Tls,
-    directory: u64,
-    /// Whether the pod is being ended.
-    begun: AtomicBool,
-    /// Since when only this keeps the agent: a hand-over may take longer than [`LIMIT`], and comes first.
-    waited: OnceLock<Instant>,
-    over: OnceCell<()>,
+    directory_id: u64,
+    /// The pod is terminating.
+    started: AtomicBool,
+    /// Since when only the departure delays the exit. The preceding switchover may take longer than [`MAX_EXIT_DELAY`].
+    waiting_since: OnceLock<Instant>,
+    done: OnceCell<()>,
 }
 
-// === impl Departure ===
-
 impl Departure {
-    pub(crate) fn new(shared: &Arc<Shared>, config: &Arc<Config>, place: &Membership, tenure: Tenure) -> Arc<Self> {
+    pub(crate) fn new(shared: &Arc<Shared>, config: &Arc<Config>, membership: &Membership, tenure: ScaleDownCheck) -> Arc<Self> {
         Arc::new(Self {
             shared: Arc::clone(shared),
             config: Arc::clone(config),
             tenure,
-            tls: place.tls.clone(),
-            directory: place.directory,
-            begun: AtomicBool::new(false),
-            waited: OnceLock::new(),
-            over: OnceCell::new(),
+            tls: membership.tls.clone(),
+            directory_id: membership.directory_id,
+            started: AtomicBool::new(false),
+            waiting_since: OnceLock::new(),
+            done: OnceCell::new(),
         })
     }
 
-    /// The pod is being ended: if it does not come back, its member leaves beside whatever else is to be done.
+    /// Called when the pod terminates. If it will not return, the member leaves the cluster in parallel with the shutdown.
     pub(crate) fn begin(self: &Arc<Self>) {
-        self.begun.store(true, Ordering::Relaxed);
+        self.started.store(true, Ordering::Relaxed);
         let departure = Arc::clone(self);
         tokio::spawn(async move {
-            let over = departure.over.get_or_init(|| async {
+            let done = departure.done.get_or_init(|| async {
                 tokio::join!(departure.leave(), departure.linger());
             });
-            over.await;
+            done.await;
         });
     }
 
-    /// Whether the agent may end: nobody leaves, or the member has left, or it takes too long. Asked once nothing else is to be done.
-    pub(crate) fn is_over(&self) -> bool {
-        let begun = self.begun.load(Ordering::Relaxed);
-        !begun || self.over.initialized() || self.waited.get_or_init(Instant::now).elapsed() > LIMIT
+    /// Whether the agent may exit: the departure has not started, has completed or has timed out. The first call starts the
+    /// timeout.
+    pub(crate) fn may_exit(&self) -> bool {
+        let started = self.started.load(Ordering::Relaxed);
+        !started || self.done.initialized() || self.waiting_since.get_or_init(Instant::now).elapsed() > MAX_EXIT_DELAY
     }
 
-    /// Waits until the agent may end.
+    /// Waits until the agent may exit.
     pub(crate) async fn finish(&self) {
-        while !self.is_over() {
-            sleep(AGAIN).await;
+        while !self.may_exit() {
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    /// A former primary's pod keeps its network until clients are led to the next one. Without it their connections vanish on
-    /// the way, and are tried again after a second; and taking a network down needs the processors that promote the successor.
+    /// Keeps a former primary's pod network up until clients are routed to the new primary. Otherwise their connection attempts
+    /// are dropped, and retried only after a second. Tearing down the network also takes CPU from the promotion.
     async fn linger(&self) {
         let (me, mut state) = (self.shared.me, self.shared.consensus().state());
         let before = Arc::clone(&state.borrow_and_update().state);
-        let served = before.primary.as_ref().is_some_and(|primary| primary.member == me);
-        if !served || before.databases().count() < 2 {
+        let was_primary = before.primary.as_ref().is_some_and(|primary| primary.member == me);
+        if !was_primary || before.databases().count() < 2 {
             return;
         }
-        let mut up = Instant::now();
+        let mut last_up = Instant::now();
         loop {
             let state = Arc::clone(&state.borrow_and_update().state);
             if state.primary.as_ref().is_some_and(|primary| primary.member != me && primary.phase == Phase::Serving) {
-                return sleep(PROXIES + Duration::from_millis(self.config.hand_over_delay_ms) / 2).await;
+                return sleep(PROXY_SYNC_TIME + Duration::from_millis(self.config.hand_over_delay_ms) / 2).await;
             }
             if self.shared.server_up.load(Ordering::Relaxed) {
-                up = Instant::now();
-            } else if up.elapsed() > SUCCESSOR {
+                last_up = Instant::now();
+            } else if last_up.elapsed() > SUCCESSOR_WAIT {
                 return;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Tries until it is out; the process ends at the latest when the pod's time is over.
+    /// Retries until the member is removed, or the pod's grace period ends the process.
     async fn leave(&self) {
-        if !timeout(ASK_KUBERNETES, self.tenure.is_over()).await.unwrap_or(false) {
+        if !timeout(KUBE_TIMEOUT, self.tenure.is_scaled_away()).await.unwrap_or(false) {
             return;
         }
         tracing::info!("The StatefulSet was scaled down and this pod will not be recreated; leaving the cluster");
-        let asker =
-            JoinClient { config: &self.config, tls: self.tls.clone(), id: Some(self.shared.me), directory: self.directory };
-        let mut said = String::new();
+        let client =
+            JoinClient { config: &self.config, tls: self.tls.clone(), id: Some(self.shared.me), directory_id: self.directory_id };
+        let mut logged = String::new();
         loop {
-            let waits = self.retire().await.err().unwrap_or_default();
-            if asker.round(&addresses(&self.shared)).await.removed {
+            let blocker = self.retire().await.err().unwrap_or_default();
+            if client.query_peers(&peer_addresses(&self.shared)).await.removed {
                 tracing::info!("This member has left the cluster");
-                note(&self.config.directory, self.shared.me);
+                mark_removed(&self.config.directory, self.shared.me);
                 return;
             }
-            if waits != said {
-                tracing::info!(waits, "Leaving the cluster");
-                said = waits;
+            if blocker != logged {
+                tracing::info!(blocker, "Leaving the cluster");
+                logged = blocker;
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Asks the leader to let this member go. Whoever made the set smaller has decided what the cluster tolerates from now on.
+    /// Asks the leader to remove this member. It is forced, because scaling down has already chosen the lower fault tolerance.
     async fn retire(&self) -> Result<(), String> {
         let consensus = self.shared.consensus();
         let leader = consensus.leadership().borrow().leader.ok_or("there is no leader")?;
@@ -159,27 +155,25 @@ impl Departure {
             members::retire(&self.shared, me, true, false).await
         } else {
             let request = PeerRequest::Retire { member: me, force: true, dry_run: false };
-            consensus.call(leader, request, ASK).await.map_err(|error| error.to_string())?
+            consensus.call(leader, request, RPC_TIMEOUT).await.map_err(|error| error.to_string())?
         };
         match reply {
             PeerReply::Obstacle(None) => Ok(()),
-            PeerReply::Obstacle(Some(why)) => Err(why),
+            PeerReply::Obstacle(Some(reason)) => Err(reason),
             other => Err(format!("{leader} answered {other:?}")),
         }
     }
 }
 
-// === the note ===
-
-/// Notes that `id` was removed. Without the note the next start is told again.
-pub(crate) fn note(directory: &Path, id: MemberId) {
-    if let Err(error) = fs::write(directory.join(NOTE), id.0.to_string()) {
+/// Records that `id` was removed. If that fails, the next start learns it from the peers again.
+pub(crate) fn mark_removed(directory: &Path, id: MemberId) {
+    if let Err(error) = fs::write(directory.join(MARKER), id.0.to_string()) {
         tracing::warn!(%error, "Cannot record that this member was removed");
     }
 }
 
-fn noted(directory: &Path) -> anyhow::Result<Option<MemberId>> {
-    let path = directory.join(NOTE);
+fn removed_id(directory: &Path) -> anyhow::Result<Option<MemberId>> {
+    let path = directory.join(MARKER);
     match fs::read_to_string(&path) {
         Ok(text) => Ok(text.trim().parse().ok().map(MemberId)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -187,22 +181,22 @@ fn noted(directory: &Path) -> anyhow::Result<Option<MemberId>> {
     }
 }
 
-/// Empties the Raft directory of a member that was removed, `taken` being the id in it: it never votes under that id again.
-pub(crate) fn empty_removed(directory: &Path, raft: &Path, taken: Option<MemberId>) -> anyhow::Result<bool> {
-    if taken.is_none() || noted(directory)? != taken {
+/// Empties the Raft directory if its member `id` was removed, so that it never votes under that ID again.
+pub(crate) fn reset_if_removed(directory: &Path, raft: &Path, id: Option<MemberId>) -> anyhow::Result<bool> {
+    if id.is_none() || removed_id(directory)? != id {
         return Ok(false);
     }
-    tracing::info!(was = ?taken, "This member was removed from the cluster: it joins as a new one");
+    tracing::info!(was = ?id, "This member was removed from the cluster: it joins as a new one");
     fs::remove_dir_all(raft).with_context(|| format!("cannot empty {}", raft.display()))?;
     Ok(true)
 }
 
-/// Gives the promises of the member that was removed to the new one: they are about its data and about epochs.
-pub(crate) fn keep_promises(directory: &Path, records: &RecordFile) -> anyhow::Result<()> {
-    let Some(removed) = noted(directory)? else { return Ok(()) };
+/// Passes the removed member's record to the new member, because it describes the same data and epochs.
+pub(crate) fn inherit_record(directory: &Path, records: &RecordFile) -> anyhow::Result<()> {
+    let Some(removed) = removed_id(directory)? else { return Ok(()) };
     records.inherit(removed.0).map_err(|message| anyhow!(message))?;
-    fs::remove_file(directory.join(NOTE))
-        .with_context(|| format!("cannot remove the marker file {NOTE} in {}", directory.display()))
+    fs::remove_file(directory.join(MARKER))
+        .with_context(|| format!("cannot remove the marker file {MARKER} in {}", directory.display()))
 }
 
 #[cfg(test)]
@@ -213,23 +207,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_removed_member_gets_an_empty_raft_directory_once_and_keeps_its_promises() {
+    fn removed_member_resets_raft_once_and_keeps_its_record() {
         let dir = tempfile::tempdir().unwrap();
         let raft = dir.path().join("raft");
         fs::create_dir(&raft).unwrap();
-        let promises = Record { vacated: Epoch(7), has_data: true, ..Record::default() };
-        RecordFile::new(dir.path(), "demo", 3).write(&promises).unwrap();
-        assert!(!empty_removed(dir.path(), &raft, Some(MemberId(3))).unwrap(), "nobody removed it");
+        let record = Record { vacated: Epoch(7), has_data: true, ..Record::default() };
+        RecordFile::new(dir.path(), "demo", 3).write(&record).unwrap();
+        assert!(!reset_if_removed(dir.path(), &raft, Some(MemberId(3))).unwrap(), "nobody removed it");
 
-        note(dir.path(), MemberId(3));
-        assert!(empty_removed(dir.path(), &raft, Some(MemberId(3))).unwrap());
+        mark_removed(dir.path(), MemberId(3));
+        assert!(reset_if_removed(dir.path(), &raft, Some(MemberId(3))).unwrap());
         assert!(!raft.exists());
-        // It was taken in as 4, and the agent died before it read its record.
+        // It was admitted as member 4, and the agent crashed before it read its record.
         fs::create_dir(&raft).unwrap();
-        assert!(!empty_removed(dir.path(), &raft, Some(MemberId(4))).unwrap());
+        assert!(!reset_if_removed(dir.path(), &raft, Some(MemberId(4))).unwrap());
         let records = RecordFile::new(dir.path(), "demo", 4);
-        keep_promises(dir.path(), &records).unwrap();
-        assert_eq!(records.read(), Ok(promises));
-        assert_eq!(noted(dir.path()).unwrap(), None);
+        inherit_record(dir.path(), &records).unwrap();
+        assert_eq!(records.read(), Ok(record));
+        assert_eq!(removed_id(dir.path()).unwrap(), None);
     }
 }

@@ -23,61 +23,56 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::joining::{Membership, raft_dir};
-use crate::event_loop::start::die;
+use crate::event_loop::start::fence_and_exit;
 use crate::shared::Shared;
 
-/// Beside the Raft directory.
-const NOTE: &str = "alone.json";
-/// A member that is not lost takes a connection within this.
-const CONNECT: Duration = Duration::from_secs(3);
-/// The one who asked gets the answer before the agent ends.
-const ANSWER: Duration = Duration::from_millis(300);
+/// Stored next to the Raft directory.
+const MARKER: &str = "alone.json";
+/// A live member accepts a connection within this.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Lets the API send its reply before the agent exits.
+const EXIT_DELAY: Duration = Duration::from_millis(300);
 
-/// Whom a person has given up.
+/// The members that an operator has declared lost.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LostMembers {
-    /// Where their agents were.
+    /// Their agents' peer addresses.
     addresses: BTreeMap<MemberId, String>,
     /// The highest id that this member knows of.
     highest: MemberId,
 }
 
-// === impl LostMembers ===
-
 impl LostMembers {
-    /// All but this member, if these are who was named and nobody is there.
-    ///
-    /// # Errors
-    /// In words, why this member cannot go on without them.
-    pub(crate) async fn named(shared: &Shared, named: &BTreeSet<MemberId>) -> Result<Self, String> {
+    /// Fails unless `named` lists exactly all other members, and none of them is reachable.
+    pub(crate) async fn validate(shared: &Shared, named: &BTreeSet<MemberId>) -> Result<Self, String> {
         let state = Arc::clone(&shared.consensus().state().borrow().state);
-        let lost = Self { addresses: quorum_loss::given_up(&state, shared.me, named)?, highest: state.highest_id() };
+        let lost = Self { addresses: quorum_loss::lost_members(&state, shared.me, named)?, highest: state.highest_id() };
         lost.check_unreachable().await.map(|()| lost)
     }
 
     /// A TCP connection is enough: a member whose certificate is refused is not lost.
     async fn check_unreachable(&self) -> Result<(), String> {
-        let connects = self.addresses.values().map(|address| timeout(CONNECT, TcpStream::connect(address)));
-        let there = join_all(connects).await.into_iter().map(|connected| matches!(connected, Ok(Ok(_))));
-        quorum_loss::check_unreachable(self.addresses.keys().zip(there).filter(|(_, there)| *there).map(|(id, _)| *id))
+        let connects = self.addresses.values().map(|address| timeout(CONNECT_TIMEOUT, TcpStream::connect(address)));
+        let is_up = join_all(connects).await.into_iter().map(|connected| matches!(connected, Ok(Ok(_))));
+        quorum_loss::check_unreachable(self.addresses.keys().zip(is_up).filter(|(_, is_up)| *is_up).map(|(id, _)| *id))
     }
 
-    /// Ends the agent; the next one goes on alone.
-    pub(crate) fn give_up(&self, shared: &Arc<Shared>) -> anyhow::Result<()> {
-        let path = shared.home.join(NOTE);
+    /// Writes the marker and exits. The next agent process starts as the only voter.
+    pub(crate) fn start_recovery(&self, shared: &Arc<Shared>) -> anyhow::Result<()> {
+        let path = shared.agent_dir.join(MARKER);
         if let Err(error) = serde_json::to_vec(self).map_err(io::Error::from).and_then(|text| write_private(&path, &text)) {
             let _ = fs::remove_file(&path);
             return Err(error).with_context(|| format!("cannot write {}", path.display()));
         }
         let shared = Arc::clone(shared);
         tokio::spawn(async move {
-            sleep(ANSWER).await;
-            let why = "the other members were declared lost: the next start continues without them";
+            sleep(EXIT_DELAY).await;
+            let reason = "the other members were declared lost: the next start continues without them";
             if shared.serving.load(Ordering::Relaxed) {
-                die(&shared, why).await;
+                fence_and_exit(&shared, reason).await;
             }
-            // A replica's server runs on: it may be the one that is promoted.
-            tracing::error!(why, "{}", Reason::AgentAborted.tag("The agent ends"));
+            // A replica's server keeps running, because it may be promoted.
+            tracing::error!(reason, "{}", Reason::AgentAborted.tag("The agent ends"));
             std::process::exit(70)
         });
         Ok(())
@@ -92,16 +87,16 @@ impl LostMembers {
     }
 }
 
-/// Before Raft begins: what the note of an earlier agent says, unless somebody has come back since.
-pub(crate) async fn obey(config: &Config, place: &Membership) -> anyhow::Result<()> {
-    let path = config.directory.join(NOTE);
+/// Completes a requested recovery before Raft starts, unless a lost member is reachable again.
+pub(crate) async fn finish_recovery(config: &Config, membership: &Membership) -> anyhow::Result<()> {
+    let path = config.directory.join(MARKER);
     let Some(lost) = LostMembers::read(&path)? else { return Ok(()) };
-    if let Err(why) = lost.check_unreachable().await {
-        tracing::warn!(why, "Cancelled the recovery from quorum loss: a member declared lost is reachable again");
+    if let Err(reason) = lost.check_unreachable().await {
+        tracing::warn!(reason, "Cancelled the recovery from quorum loss: a member declared lost is reachable again");
     } else {
         tracing::warn!(?lost, "Recovering from quorum loss: the other members were declared lost");
         let address = config.own_info().peer_address;
-        regent_consensus::go_on_alone(&raft_dir(config), place.id, &config.cluster, &address, lost.highest).await?;
+        regent_consensus::recover_quorum(&raft_dir(config), membership.id, &config.cluster, &address, lost.highest).await?;
     }
     fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))
 }

@@ -13,14 +13,14 @@ const SUMMARY_MAX: usize = 1500;
 
 #[derive(Clone)]
 pub(super) struct Message {
-    /// The same in every attempt.
+    /// Stays the same across delivery attempts.
     pub(super) id: String,
     text: String,
     payload: Value,
 }
 
 impl Message {
-    pub(super) fn of(cluster: &str, entry: &Entry) -> Self {
+    pub(super) fn from_entry(cluster: &str, entry: &Entry) -> Self {
         let kind = match &entry.event {
             Event::Alert(alert) if alert.firing => "alert.firing",
             Event::Alert(_) => "alert.resolved",
@@ -38,7 +38,7 @@ impl Message {
 
     pub(super) fn test(cluster: &str, member: &str, actor: &str, at_ms: u64) -> Self {
         let summary = format!("Test notification, requested by {actor}");
-        Self::of(cluster, &Entry { member: member.to_owned(), seq: at_ms, at_ms, summary, event: Event::Other })
+        Self::from_entry(cluster, &Entry { member: member.to_owned(), seq: at_ms, at_ms, summary, event: Event::Other })
     }
 
     pub(super) fn body(&self, format: NotificationFormat) -> String {

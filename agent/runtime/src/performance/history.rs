@@ -11,14 +11,14 @@ use serde_json::{Value, json};
 /// The time that each ring covers, in seconds.
 const WINDOWS: [u64; 3] = [300, 3600, 86_400];
 const BUCKETS: u64 = 60;
-/// Statements in the bucket that is being filled, and in a finished one.
+/// The most statements in the bucket that is being filled, and in a finished one.
 const OPEN_MAX: usize = 200;
 const CLOSED_MAX: usize = 15;
 const SLOW_MAX: usize = 200;
 /// Rows in each list of a report.
-const LISTED: usize = 25;
+const MAX_ROWS: usize = 25;
 /// After a longer gap, it is unknown when the counters rose.
-const GAP_MS: u64 = 10_000;
+const MAX_GAP_MS: u64 = 10_000;
 
 /// A statement and its database.
 type Key = Arc<(Statement, String)>;
@@ -30,8 +30,8 @@ struct Load(BTreeMap<Wait, u32>);
 #[derive(Default)]
 pub(super) struct History {
     rings: [VecDeque<Bucket>; WINDOWS.len()],
-    /// The most recently seen last.
-    slow: VecDeque<Slow>,
+    /// Ordered by when they were last sampled.
+    slow: VecDeque<SlowQuery>,
     last: Option<Counters>,
 }
 
@@ -54,7 +54,7 @@ struct Counters {
 
 /// One execution, as it was last seen.
 #[derive(Serialize)]
-struct Slow {
+struct SlowQuery {
     at_ms: u64,
     #[serde(flatten)]
     session: Session,
@@ -78,10 +78,10 @@ impl History {
             bucket.add(&sessions, increase);
             ring.push_back(bucket);
         }
-        for session in sample.sessions.iter().filter(|session| session.elapsed_ms >= SLOW_MS).take(LISTED) {
+        for session in sample.sessions.iter().filter(|session| session.elapsed_ms >= SLOW_MS).take(MAX_ROWS) {
             // If the session was seen after this execution began, that was the same execution.
             self.slow.retain(|seen| seen.session.id != session.id || seen.at_ms + session.elapsed_ms < now_ms);
-            self.slow.push_back(Slow { at_ms: now_ms, session: session.clone() });
+            self.slow.push_back(SlowQuery { at_ms: now_ms, session: session.clone() });
         }
         self.slow.drain(..self.slow.len().saturating_sub(SLOW_MAX));
     }
@@ -93,12 +93,12 @@ impl History {
         let buckets = || ring.iter().filter(|bucket| (from_ms..=last_ms).contains(&bucket.start_ms));
         let mut total = Bucket::new(from_ms);
         buckets().for_each(|bucket| total.merge(bucket));
-        let statements: Vec<_> = top(std::mem::take(&mut total.statements), LISTED)
+        let statements: Vec<_> = top(std::mem::take(&mut total.statements), MAX_ROWS)
             .map(|(key, load)| json!({ "statement": key.0, "database": key.1, "sessions": load.mean(total.samples) }))
             .collect();
         let mut slow: Vec<_> = self.slow.iter().filter(|slow| slow.at_ms >= from_ms).collect();
         slow.sort_by_key(|slow| Reverse(slow.session.elapsed_ms));
-        slow.truncate(LISTED);
+        slow.truncate(MAX_ROWS);
         Ok(json!({
             "from_ms": from_ms, "to_ms": last_ms + step_ms(window_s), "step_ms": step_ms(window_s),
             "points": buckets().map(Bucket::point).collect::<Vec<_>>(), "mean": total.point(),
@@ -119,7 +119,7 @@ impl Bucket {
             self.load.add(*wait, 1);
             self.statements.entry(Arc::clone(key)).or_default().add(*wait, 1);
         }
-        // Halving gives a new statement time to earn its place.
+        // Halving gives a new statement time to accumulate load before the next eviction.
         if self.statements.len() > OPEN_MAX {
             self.keep_top(OPEN_MAX / 2);
         }
@@ -172,7 +172,7 @@ impl Counters {
     /// `None` after a gap, or if the counters were reset.
     fn since(self, earlier: Self) -> Option<Self> {
         Some(Self {
-            ms: self.ms.checked_sub(earlier.ms).filter(|ms| *ms <= GAP_MS)?,
+            ms: self.ms.checked_sub(earlier.ms).filter(|ms| *ms <= MAX_GAP_MS)?,
             operations: self.operations.checked_sub(earlier.operations)?,
             rollbacks: self.rollbacks.checked_sub(earlier.rollbacks)?,
         })

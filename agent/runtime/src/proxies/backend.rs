@@ -79,7 +79,7 @@ impl ProxyBackend for AgentProxyBackend {
     async fn certificate(&self, request: CertificateRequest) -> Result<Certificate, ActError> {
         check_hosts(&request.hosts).map_err(ActError::Invalid)?;
         let failed = |error: io::Error| unavailable(format!("cannot issue a certificate: {error}"));
-        let ca = database_ca::load(&self.shared.home).await.map_err(failed)?;
+        let ca = database_ca::load(&self.shared.agent_dir).await.map_err(failed)?;
         issue(&ca.ok_or_else(|| unavailable("this member does not have the database CA"))?, &request.hosts).map_err(failed)
     }
 
@@ -90,7 +90,7 @@ impl ProxyBackend for AgentProxyBackend {
 
 /// The member's own CA must not sign it, because replicas would then accept the proxy as this member.
 fn issue(ca: &DatabaseCa, hosts: &[String]) -> io::Result<Certificate> {
-    let issued = ca.endorse(Authority::fleeting()?.issue(hosts, CERTIFICATE_LIFETIME)?)?;
+    let issued = ca.endorse(Authority::ephemeral()?.issue(hosts, CERTIFICATE_LIFETIME)?)?;
     Ok(Certificate { key: issued.key.reveal().to_owned(), chain: issued.chain })
 }
 
@@ -107,8 +107,8 @@ fn check_hosts(hosts: &[String]) -> Result<(), String> {
     invalid.map_or(Ok(()), |host| Err(format!("{host:?} is not a host name or IP address")))
 }
 
-fn unavailable(why: impl ToString) -> ActError {
-    ActError::Unavailable(why.to_string())
+fn unavailable(reason: impl ToString) -> ActError {
+    ActError::Unavailable(reason.to_string())
 }
 
 #[cfg(test)]

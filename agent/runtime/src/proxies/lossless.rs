@@ -1,9 +1,9 @@
 //! Decides which changes of primary kept every acknowledged commit. A change without proof counts as lossy.
 //!
 //! The history is not enough. It lacks the sync mode, and says `switchover` even if the old primary crashed halfway. So each
-//! change is judged when it is applied, from the states before and after it and the old primary's final position.
+//! change is evaluated when it is applied, from the states before and after it and the old primary's final position.
 
-use regent_core::state::{AppointReason, SyncMode};
+use regent_core::state::{PromotionReason, SyncMode};
 use regent_core::{ClusterState, Epoch, MemberId, Position};
 
 #[derive(Debug, Default)]
@@ -29,16 +29,16 @@ impl Lossless {
     /// See [`regent_proxyapi::View::lossless_since`]. Only the primary's agent calls its epoch lossy. Another one may merely have
     /// missed the proof.
     pub(crate) fn since(&self, state: &ClusterState, me: MemberId) -> Option<Epoch> {
-        (self.since < state.epoch || state.names(me, state.epoch)).then_some(self.since)
+        (self.since < state.epoch || state.is_primary_in(me, state.epoch)).then_some(self.since)
     }
 
     fn is_lossless(&self, before: &ClusterState, after: &ClusterState) -> bool {
-        let is_next = after.epoch == before.epoch.next() && !before.stands_by() && !after.stands_by();
+        let is_next = after.epoch == before.epoch.next() && !before.is_standby() && !after.is_standby();
         let same_data = before.created == after.created && before.life == after.life;
         let is_checked = after
-            .newest_appointment()
-            .is_some_and(|entry| !matches!(entry.reason, AppointReason::Bootstrap | AppointReason::Forced));
-        // The promotion takes one version. Two more could hide a change to another mode and back.
+            .last_promotion()
+            .is_some_and(|entry| !matches!(entry.reason, PromotionReason::Bootstrap | PromotionReason::Forced));
+        // The promotion increments the sync version once. Two more increments could hide a change to another mode and back.
         let was_sync =
             [before.sync.mode, after.sync.mode] == [SyncMode::Sync; 2] && after.sync.version <= before.sync.version + 2;
         let began_at = after.primary.as_ref().and_then(|primary| primary.began_at.as_ref());
@@ -50,7 +50,7 @@ impl Lossless {
 
 #[cfg(test)]
 mod tests {
-    use AppointReason::{Crash, Forced, Restart, Switchover};
+    use PromotionReason::{Crash, Forced, Restart, Switchover};
     use regent_core::state::{HistoryEntry, Outcome, Phase, Primary};
 
     use super::*;
@@ -62,13 +62,24 @@ mod tests {
     }
 
     /// The primary began with 10 transactions.
-    fn state(epoch: u64, mode: SyncMode, reason: AppointReason) -> ClusterState {
+    fn state(epoch: u64, mode: SyncMode, reason: PromotionReason) -> ClusterState {
         let (epoch, member, phase, outcome, began_at) =
             (Epoch(epoch), PRIMARY, Phase::Serving, Outcome::Served, Some(position(10)));
-        let (origin, alone, longest_lease_ms, handed_over, former, at_ms, phases_ms, lost, why, in_vain) = Default::default();
+        let (origin, alone, longest_lease_ms, handed_over, former, at_ms, phases_ms, lost, detail, failures) = Default::default();
         let primary = Some(Primary { member, epoch, phase, origin, alone, longest_lease_ms, began_at, handed_over });
         let mut state = ClusterState { epoch, primary, ..ClusterState::default() };
-        state.history.push_back(HistoryEntry { epoch, member, former, reason, at_ms, outcome, phases_ms, lost, why, in_vain });
+        state.history.push_back(HistoryEntry {
+            epoch,
+            member,
+            former,
+            reason,
+            at_ms,
+            outcome,
+            phases_ms,
+            lost,
+            why: detail,
+            in_vain: failures,
+        });
         state.sync.mode = mode;
         state
     }

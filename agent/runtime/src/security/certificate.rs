@@ -9,33 +9,32 @@ use tokio::time::Instant;
 
 use crate::tick;
 
-/// Between two looks at the files.
-const LOOK: Duration = Duration::from_secs(5);
-/// One that the agent issues for itself is made anew after this, whatever its files say.
-const RENEW: Duration = Duration::from_secs(24 * 3600);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// A self-issued certificate is reissued this often, even if the files are unchanged.
+const RENEW_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// Keeps `tls` as its files are. Files that do not fit together, since only some were replaced so far, change nothing.
-pub(crate) fn keep(tls: Tls) {
+/// Reloads `tls` when its files change. A partly replaced, inconsistent set of files is ignored.
+pub(crate) fn watch(tls: Tls) {
     tokio::spawn(async move {
         let files = tls.files();
-        let (mut taken, mut at) = (contents(&files).await, Instant::now());
-        let mut said = String::new();
+        let (mut loaded, mut loaded_at) = (contents(&files).await, Instant::now());
+        let mut last_error = String::new();
         loop {
-            tick::rest(LOOK).await;
-            let found = contents(&files).await;
-            if found == taken && at.elapsed() < RENEW {
+            tick::sleep(POLL_INTERVAL).await;
+            let current = contents(&files).await;
+            if current == loaded && loaded_at.elapsed() < RENEW_INTERVAL {
                 continue;
             }
             match reload(&tls).await {
                 Ok(()) => {
                     let view = tls.view();
                     tracing::info!(signed_by = view.signed_by, believes = view.believes.join(", "), "Reloaded the certificate");
-                    (taken, at) = (found, Instant::now());
-                    said.clear();
+                    (loaded, loaded_at) = (current, Instant::now());
+                    last_error.clear();
                 }
-                Err(why) if why != said => {
-                    tracing::warn!(why, "Keeping the current certificate until the new files are consistent");
-                    said = why;
+                Err(error) if error != last_error => {
+                    tracing::warn!(error, "Keeping the current certificate until the new files are consistent");
+                    last_error = error;
                 }
                 Err(_) => {}
             }
@@ -43,7 +42,7 @@ pub(crate) fn keep(tls: Tls) {
     });
 }
 
-/// A file that cannot be read is as good as another one: the reload says why.
+/// An unreadable file counts as changed, so that the reload reports the error.
 async fn contents(files: &[PathBuf]) -> Vec<Option<Vec<u8>>> {
     let files = files.to_vec();
     #[allow(clippy::disallowed_methods, reason = "the administrator controls these files")]

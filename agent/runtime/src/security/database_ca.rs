@@ -23,7 +23,7 @@ pub(crate) async fn answer(shared: &Shared, from: MemberId) -> PeerReply {
     if !databases(shared).contains(&from) {
         return PeerReply::Failed(format!("{from} is not a member with a database"));
     }
-    match load(&shared.home).await {
+    match load(&shared.agent_dir).await {
         Ok(ca) => PeerReply::DatabaseCa(ca.map(|ca| ca.pem().reveal().to_owned())),
         Err(error) => PeerReply::Failed(format!("cannot read the database CA: {error}")),
     }
@@ -31,14 +31,14 @@ pub(crate) async fn answer(shared: &Shared, from: MemberId) -> PeerReply {
 
 /// Loads, fetches or creates the CA. `None`: try again later.
 pub(crate) async fn obtain(shared: &Shared) -> io::Result<Option<DatabaseCa>> {
-    if let Some(ca) = load(&shared.home).await? {
+    if let Some(ca) = load(&shared.agent_dir).await? {
         return Ok(Some(ca));
     }
     let members = databases(shared);
-    let ask = async |id: MemberId| shared.consensus().call(id, PeerRequest::DatabaseCa, PEER_DEADLINE).await.ok();
-    let replies = join_all(members.iter().copied().filter(|id| *id != shared.me).map(ask)).await;
+    let fetch = async |id: MemberId| shared.consensus().call(id, PeerRequest::DatabaseCa, PEER_DEADLINE).await.ok();
+    let replies = join_all(members.iter().copied().filter(|id| *id != shared.me).map(fetch)).await;
     let Some(ca) = choose(&replies, members.iter().min() == Some(&shared.me)).transpose()? else { return Ok(None) };
-    let directory = shared.home.clone();
+    let directory = shared.agent_dir.clone();
     timeout(DISK_DEADLINE, spawn_blocking(move || ca.save(&directory).map(|()| Some(ca)))).await??
 }
 
@@ -61,11 +61,11 @@ mod tests {
 
     #[test]
     fn no_second_ca_is_created_while_a_member_may_have_one() {
-        let lacks = || Some(PeerReply::DatabaseCa(None));
-        assert!(choose(&[lacks(), None], true).is_none(), "one member is unreachable");
-        assert!(choose(&[lacks(), lacks()], false).is_none(), "another member creates it");
-        let first = choose(&[lacks(), lacks()], true).unwrap().unwrap();
-        let has = Some(PeerReply::DatabaseCa(Some(first.pem().reveal().to_owned())));
-        assert_eq!(choose(&[None, has], true).unwrap().unwrap().certificate(), first.certificate());
+        let no_ca = || Some(PeerReply::DatabaseCa(None));
+        assert!(choose(&[no_ca(), None], true).is_none(), "one member is unreachable");
+        assert!(choose(&[no_ca(), no_ca()], false).is_none(), "another member creates it");
+        let first = choose(&[no_ca(), no_ca()], true).unwrap().unwrap();
+        let with_ca = Some(PeerReply::DatabaseCa(Some(first.pem().reveal().to_owned())));
+        assert_eq!(choose(&[None, with_ca], true).unwrap().unwrap().certificate(), first.certificate());
     }
 }

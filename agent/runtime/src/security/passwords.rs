@@ -18,7 +18,7 @@ use regent_core::member::Input;
 use regent_core::message::{Passwords, PeerReply, PeerRequest};
 use regent_core::{ClusterState, Reason};
 use regent_engine::traits::DatabaseEngine;
-use regent_engine::{EngineError, Secret, check_member, proof};
+use regent_engine::{EngineError, Secret, check_replication_password, proof};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
@@ -27,20 +27,17 @@ use crate::event_loop::Event;
 use crate::shared::Shared;
 use crate::tick;
 
-/// Between two looks at the files.
-const LOOK: Duration = Duration::from_secs(5);
-/// Longest question to a server, and longest change.
-const SQL: Duration = Duration::from_secs(10);
-/// Longest question to a member.
-const ASK: Duration = Duration::from_secs(1);
-/// Receivers start anew one after the other: commits may wait for one of them.
-const ONE_BY_ONE: Duration = Duration::from_secs(3);
-/// A receiver that was to start anew is left alone for so long.
-const AGAIN: Duration = Duration::from_secs(20);
-/// How servers say that a receiver is not let in, in lower case.
-const REFUSED: [&str; 2] = ["denied", "password authentication failed"];
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const SQL_TIMEOUT: Duration = Duration::from_secs(10);
+const RPC_TIMEOUT: Duration = Duration::from_secs(1);
+/// Receivers restart one at a time, because commits may be waiting for one of them.
+const RESTART_STAGGER: Duration = Duration::from_secs(3);
+/// The minimum time between two restarts of a receiver.
+const RESTART_COOLDOWN: Duration = Duration::from_secs(20);
+/// The servers' messages for a receiver's failed login, in lower case.
+const AUTH_ERRORS: [&str; 2] = ["denied", "password authentication failed"];
 
-/// What a change waits for, for people; empty when there is none.
+/// What a rotation is waiting for, or empty.
 #[derive(Debug, Default)]
 pub(crate) struct RotationStatus(RwLock<String>);
 
@@ -48,199 +45,200 @@ struct Rotation {
     shared: Arc<Shared>,
     engine: Arc<dyn DatabaseEngine>,
     state: watch::Receiver<Arc<ClusterState>>,
-    served: bool,
-    /// An old password may be good still.
-    untidy: bool,
-    /// This agent has given the accounts what the files say.
-    changed: bool,
-    /// When the receiver was to start anew.
-    anew: Option<Instant>,
+    was_primary: bool,
+    /// An old password may still be valid.
+    needs_cleanup: bool,
+    /// This agent has set the accounts' passwords from the files.
+    rotated: bool,
+    /// When a restart of the receiver was last requested.
+    restarted_at: Option<Instant>,
 }
 
-fn pending(why: &str) -> String {
-    Reason::PasswordRotationPending.tag(format!("{NEW_PASSWORDS} {why}"))
+fn pending(reason: &str) -> String {
+    Reason::PasswordRotationPending.tag(format!("{NEW_PASSWORDS} {reason}"))
 }
 
-/// Keeps the accounts as the files say.
-pub(crate) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, state: watch::Receiver<Arc<ClusterState>>) {
+/// Spawns the task that keeps the accounts in sync with the password files.
+pub(crate) fn start(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, state: watch::Receiver<Arc<ClusterState>>) {
     let (shared, engine) = (Arc::clone(shared), Arc::clone(engine));
-    let mut keeper = Rotation { shared, engine, state, served: false, untidy: false, changed: false, anew: None };
+    let mut rotation =
+        Rotation { shared, engine, state, was_primary: false, needs_cleanup: false, rotated: false, restarted_at: None };
     tokio::spawn(async move {
         loop {
-            tick::rest(LOOK).await;
-            let words = keeper.turn().await.unwrap_or_else(|error| pending(&format!("are not in force yet: {error}")));
-            keeper.shared.changing.say(words);
+            tick::sleep(POLL_INTERVAL).await;
+            let text = rotation.poll().await.unwrap_or_else(|error| pending(&format!("are not in force yet: {error}")));
+            rotation.shared.rotation.set(text);
         }
     });
 }
 
-/// Answers a primary that asks how far this member is, or a replica that asks its primary.
-pub(crate) async fn answer(shared: &Shared, engine: Option<&Arc<dyn DatabaseEngine>>, nonce: u64, asked: &str) -> PeerReply {
+/// Tells a peer whether this member knows and uses the passwords whose proof is `expected`.
+pub(crate) async fn answer(shared: &Shared, engine: Option<&Arc<dyn DatabaseEngine>>, nonce: u64, expected: &str) -> PeerReply {
     // A witness has no accounts.
     let Some(engine) = engine else { return PeerReply::Passwords(Passwords { knows: true, uses: true }) };
-    let own = engine.passwords().own().map(Clone::clone);
-    let in_use = proof(nonce, [own[0].reveal(), own[1].reveal()]);
-    // Who serves has no receiver.
-    let uses = in_use == asked && (shared.serving.load(Relaxed) || own[1].is_given());
-    let fits = |wanted: &[String; 2]| check_member(engine.kind(), &wanted[1]).is_ok();
-    let knows = wanted(&own).await.is_some_and(|wanted| fits(&wanted) && proof(nonce, [&wanted[0], &wanted[1]]) == asked);
+    let current = engine.passwords().own().map(Clone::clone);
+    let in_use = proof(nonce, [current[0].reveal(), current[1].reveal()]);
+    // A primary has no receiver.
+    let uses = in_use == expected && (shared.serving.load(Relaxed) || current[1].is_on_receiver());
+    let is_valid = |desired: &[String; 2]| check_replication_password(engine.kind(), &desired[1]).is_ok();
+    let knows = read_desired(&current)
+        .await
+        .is_some_and(|desired| is_valid(&desired) && proof(nonce, [&desired[0], &desired[1]]) == expected);
     PeerReply::Passwords(Passwords { knows, uses })
 }
 
-/// What the accounts are to have, by the files.
-async fn wanted(own: &[Secret; 2]) -> Option<[String; 2]> {
-    let [admin, member] = own.clone();
+/// The admin and member passwords that the files specify.
+async fn read_desired(current: &[Secret; 2]) -> Option<[String; 2]> {
+    let [admin, member] = current.clone();
     spawn_blocking(move || Some([admin.wanted()?, member.wanted()?])).await.ok()?
 }
 
-// === impl RotationStatus ===
-
 impl RotationStatus {
-    pub(crate) fn words(&self) -> Option<String> {
-        let words = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        (!words.is_empty()).then(|| words.clone())
+    pub(crate) fn warning(&self) -> Option<String> {
+        let text = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        (!text.is_empty()).then(|| text.clone())
     }
 
-    fn say(&self, words: String) {
-        let mut said = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        if *said != words {
-            if !words.is_empty() {
-                tracing::warn!(words);
+    fn set(&self, text: String) {
+        let mut last = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        if *last != text {
+            if !text.is_empty() {
+                tracing::warn!(text);
             }
-            *said = words;
+            *last = text;
         }
     }
 }
 
-// === impl Rotation ===
-
 impl Rotation {
-    /// One look. Returns what is waited for.
-    async fn turn(&mut self) -> Result<String, EngineError> {
-        let own = self.engine.passwords().own().map(Clone::clone);
-        let Some(wanted) = wanted(&own).await else { return Ok(String::new()) };
-        let serves = self.shared.serving.load(Relaxed);
-        if let Err(why) = check_member(self.engine.kind(), &wanted[1]) {
-            return Ok(format!("{why}: put a different password first in the file on all members; nothing was changed"));
+    /// Runs one step, and returns what the rotation waits for.
+    async fn poll(&mut self) -> Result<String, EngineError> {
+        let current = self.engine.passwords().own().map(Clone::clone);
+        let Some(desired) = read_desired(&current).await else { return Ok(String::new()) };
+        let is_primary = self.shared.serving.load(Relaxed);
+        if let Err(reason) = check_replication_password(self.engine.kind(), &desired[1]) {
+            return Ok(format!("{reason}: put a different password first in the file on all members; nothing was changed"));
         }
-        // Its predecessor may have changed them, and no more.
-        self.untidy |= serves && !self.served;
-        self.served = serves;
-        // After a start the file alone says what is in use: what the members' accounts have nobody has tried.
-        let tried = self.changed || !serves || own[1].known().len() < 2;
-        let in_use = tried && wanted[0] == own[0].reveal() && wanted[1] == own[1].reveal();
-        match (serves, in_use) {
-            (true, false) => self.change(&own, &wanted).await,
+        // The previous primary may have set the new passwords without discarding the old ones.
+        self.needs_cleanup |= is_primary && !self.was_primary;
+        self.was_primary = is_primary;
+        // After an agent start, the password in use is only assumed from the file. It was not tested against the member accounts.
+        let is_verified = self.rotated || !is_primary || current[1].known().len() < 2;
+        let in_use = is_verified && desired[0] == current[0].reveal() && desired[1] == current[1].reveal();
+        match (is_primary, in_use) {
+            (true, false) => self.rotate(&current, &desired).await,
             (true, true) => {
-                if let Err(error) = self.tidy(&wanted).await {
+                if let Err(error) = self.discard_old(&desired).await {
                     tracing::debug!(%error, "Old passwords of Regent's accounts are still valid");
                 }
                 Ok(String::new())
             }
-            (false, _) if self.shared.server_up.load(Relaxed) => match self.follow(&own, &wanted).await {
+            (false, _) if self.shared.server_up.load(Relaxed) => match self.update_replica(&current, &desired).await {
                 Err(error) if !in_use => Err(error),
-                // Nothing is changed; whatever is wrong shows elsewhere.
+                // No rotation is under way, so any error is reported elsewhere.
                 _ => Ok(String::new()),
             },
             _ => Ok(String::new()),
         }
     }
 
-    /// On the primary, once any other member could be the next one.
-    async fn change(&mut self, own: &[Secret; 2], wanted: &[String; 2]) -> Result<String, EngineError> {
-        let lacks = self.lacking(wanted, |has| has.knows, "has different passwords in its files").await;
-        if !lacks.is_empty() {
-            return Ok(pending(&format!("wait for all members to have them: {}", lacks.join("; "))));
+    /// On the primary: changes the passwords once all members know them, so that any of them could be promoted.
+    async fn rotate(&mut self, current: &[Secret; 2], desired: &[String; 2]) -> Result<String, EngineError> {
+        let lagging = self.not_ready(desired, |peer| peer.knows, "has different passwords in its files").await;
+        if !lagging.is_empty() {
+            return Ok(pending(&format!("wait for all members to have them: {}", lagging.join("; "))));
         }
-        self.engine.passwords().change([&wanted[0], &wanted[1]], SQL).await?;
-        own[0].prefer(&wanted[0]);
-        own[1].prefer(&wanted[1]);
-        (self.untidy, self.changed) = (true, true);
+        self.engine.passwords().change([&desired[0], &desired[1]], SQL_TIMEOUT).await?;
+        current[0].prefer(&desired[0]);
+        current[1].prefer(&desired[1]);
+        (self.needs_cleanup, self.rotated) = (true, true);
         tracing::info!("Rotated the passwords of Regent's accounts");
         Ok(String::new())
     }
 
-    /// On the primary: the old ones may go once nobody uses them.
-    async fn tidy(&mut self, wanted: &[String; 2]) -> Result<(), EngineError> {
-        if self.untidy && self.engine.passwords().keeps_old() && self.lacking(wanted, |has| has.uses, "").await.is_empty() {
-            self.engine.passwords().forget(SQL).await?;
+    /// On the primary: discards the old passwords once no member uses them.
+    async fn discard_old(&mut self, desired: &[String; 2]) -> Result<(), EngineError> {
+        if self.needs_cleanup
+            && self.engine.passwords().keeps_old()
+            && self.not_ready(desired, |peer| peer.uses, "").await.is_empty()
+        {
+            self.engine.passwords().forget(SQL_TIMEOUT).await?;
             tracing::debug!("Old passwords of Regent's accounts are no longer valid");
-            self.untidy = false;
+            self.needs_cleanup = false;
         }
         Ok(())
     }
 
-    /// On a replica: the accounts change with the stream.
-    async fn follow(&mut self, own: &[Secret; 2], wanted: &[String; 2]) -> Result<(), EngineError> {
+    /// On a replica: switches to the new passwords, which the accounts get through replication.
+    async fn update_replica(&mut self, current: &[Secret; 2], desired: &[String; 2]) -> Result<(), EngineError> {
         let passwords = self.engine.passwords();
-        if wanted[0] != own[0].reveal() && passwords.takes(&wanted[0], SQL).await? {
-            own[0].prefer(&wanted[0]);
+        if desired[0] != current[0].reveal() && passwords.takes(&desired[0], SQL_TIMEOUT).await? {
+            current[0].prefer(&desired[0]);
         }
-        // Only the primary can say what members' accounts have: both were changed at once.
-        if wanted[1] != own[1].reveal() && self.primary_uses(wanted).await {
-            own[1].prefer(&wanted[1]);
+        // Only the primary knows the member accounts' password. It changes both passwords together.
+        if desired[1] != current[1].reveal() && self.primary_uses(desired).await {
+            current[1].prefer(&desired[1]);
         }
-        if self.anew.is_some_and(|at| at.elapsed() < AGAIN) {
+        if self.restarted_at.is_some_and(|at| at.elapsed() < RESTART_COOLDOWN) {
             return Ok(());
         }
-        if own[1].is_given() {
-            let Some(error) = self.refusal().await? else { return Ok(()) };
-            // An agent that ended in the middle of a change does not know what it gave; or the primary is another one. Where the server
-            // does not say that it was the password, the engine has asked the primary by all of them.
-            if let Some(other) = own[1].known().get(1).filter(|_| error.to_lowercase().contains(REFUSED[0])) {
-                own[1].prefer(other);
+        if current[1].is_on_receiver() {
+            let Some(error) = self.login_error().await? else { return Ok(()) };
+            // After a crash during a rotation the receiver's password is unknown, or the primary may have changed. If the error
+            // does not blame the password, the engine has already tried all of them on the primary.
+            if let Some(other) = current[1].known().get(1).filter(|_| error.to_lowercase().contains(AUTH_ERRORS[0])) {
+                current[1].prefer(other);
             }
-            own[1].give_again();
+            current[1].mark_receiver_stale();
         }
-        self.anew = Some(Instant::now());
-        sleep(ONE_BY_ONE * self.place()).await;
+        self.restarted_at = Some(Instant::now());
+        sleep(RESTART_STAGGER * self.replica_index()).await;
         self.shared.send(Event::Member(Box::new(Input::FollowAnew))).await;
         Ok(())
     }
 
-    async fn primary_uses(&self, wanted: &[String; 2]) -> bool {
+    async fn primary_uses(&self, desired: &[String; 2]) -> bool {
         let Some(primary) = self.state.borrow().primary.as_ref().map(|primary| primary.member) else { return false };
         let nonce = regent_node::random::number();
-        let request = PeerRequest::Passwords { nonce, proof: proof(nonce, [&wanted[0], &wanted[1]]) };
-        let told = self.shared.consensus().call(primary, request, ASK).await;
-        matches!(told, Ok(PeerReply::Passwords(Passwords { uses: true, .. })))
+        let request = PeerRequest::Passwords { nonce, proof: proof(nonce, [&desired[0], &desired[1]]) };
+        let reply = self.shared.consensus().call(primary, request, RPC_TIMEOUT).await;
+        matches!(reply, Ok(PeerReply::Passwords(Passwords { uses: true, .. })))
     }
 
-    /// In which words the primary does not let the local receiver in, if it does not.
-    async fn refusal(&self) -> Result<Option<String>, EngineError> {
-        let receiver = self.engine.status(SQL).await?.receiver;
+    /// The receiver's error, if the primary rejects its login.
+    async fn login_error(&self) -> Result<Option<String>, EngineError> {
+        let receiver = self.engine.status(SQL_TIMEOUT).await?.receiver;
         let error = receiver.filter(|receiver| !receiver.connected).map(|receiver| receiver.error);
-        // PostgreSQL does not tell why a receiver is not connected.
+        // PostgreSQL does not report why a receiver is disconnected.
         Ok(error.filter(|error| {
-            Reason::ReplicaDisconnected.is_in(error) || REFUSED.iter().any(|words| error.to_lowercase().contains(words))
+            Reason::ReplicaDisconnected.is_in(error) || AUTH_ERRORS.iter().any(|text| error.to_lowercase().contains(text))
         }))
     }
 
-    /// This member's place among the replicas.
-    fn place(&self) -> u32 {
+    fn replica_index(&self) -> u32 {
         let state = self.state.borrow();
         let primary = state.primary.as_ref().map(|primary| primary.member);
         let before = state.databases().filter(|(id, _)| Some(*id) != primary && *id < self.shared.me).count();
         u32::try_from(before).unwrap_or_default()
     }
 
-    /// Who is not so far, in words.
-    async fn lacking(&self, wanted: &[String; 2], far: fn(&Passwords) -> bool, lacks: &str) -> Vec<String> {
+    /// Describes each member that fails `is_ready` or does not reply.
+    async fn not_ready(&self, desired: &[String; 2], is_ready: fn(&Passwords) -> bool, problem: &str) -> Vec<String> {
         let nonce = regent_node::random::number();
-        let proof = proof(nonce, [&wanted[0], &wanted[1]]);
+        let proof = proof(nonce, [&desired[0], &desired[1]]);
         let state = Arc::clone(&self.state.borrow());
         let others = state.databases().filter(|(id, _)| *id != self.shared.me);
-        let answers = others.map(|(id, info)| {
+        let replies = others.map(|(id, info)| {
             let request = PeerRequest::Passwords { nonce, proof: proof.clone() };
             async move {
-                match self.shared.consensus().call(id, request, ASK).await {
-                    Ok(PeerReply::Passwords(has)) if far(&has) => None,
-                    Ok(PeerReply::Passwords(_)) => Some(format!("{} {lacks}", info.name)),
+                match self.shared.consensus().call(id, request, RPC_TIMEOUT).await {
+                    Ok(PeerReply::Passwords(peer)) if is_ready(&peer) => None,
+                    Ok(PeerReply::Passwords(_)) => Some(format!("{} {problem}", info.name)),
                     Err(CallError::Refused { .. }) => Some(format!("{} has an older agent: upgrade it", info.name)),
                     _ => Some(format!("{} does not answer", info.name)),
                 }
             }
         });
-        join_all(answers).await.into_iter().flatten().collect()
+        join_all(replies).await.into_iter().flatten().collect()
     }
 }

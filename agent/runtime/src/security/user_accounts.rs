@@ -18,32 +18,29 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::shared::Shared;
 use crate::tick;
 
-/// Longest change, and longest look.
-const SQL: Duration = Duration::from_secs(8);
-/// Between two looks at who serves.
-const LOOK: Duration = Duration::from_secs(5);
-/// A primary asks its accounts so often which old passwords end: a restore or a person may have brought some.
-const LATEST: u64 = 3600;
+const SQL_TIMEOUT: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a primary rescans the accounts for expiring passwords. A restore or a user may have added some.
+const RESCAN_S: u64 = 3600;
 
-/// The way to the accounts.
 #[derive(Default)]
 pub(crate) struct UserAccounts {
     engine: OnceLock<Arc<dyn DatabaseEngine>>,
     changed: Notify,
-    /// Where the settings have the passwords with which accounts begin, also after a restore.
-    first: OnceLock<Vec<(String, PathBuf)>>,
+    /// The configured password file of each account. Accounts start with these passwords, also after a restore.
+    password_files: OnceLock<Vec<(String, PathBuf)>>,
 }
 
-/// Ends old passwords when their time has come, wherever the primary is by then.
-pub(crate) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, config: &Config) {
-    let _first = shared.people.first.set(first_passwords(config));
-    let _first = shared.people.engine.set(Arc::clone(engine));
+/// Spawns the task that expires old passwords on whichever member is primary at that time.
+pub(crate) fn start(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, config: &Config) {
+    let _once = shared.accounts.password_files.set(password_files(config));
+    let _once = shared.accounts.engine.set(Arc::clone(engine));
     let (shared, engine) = (Arc::clone(shared), Arc::clone(engine));
     tokio::spawn(async move {
-        // When the next one ends; 0: that is to be found out.
+        // `next` is the next expiry, or 0 if it must be queried.
         let (mut next, mut warned) = (0, false);
         loop {
-            if timeout_at(tick::after(Instant::now(), LOOK), shared.people.changed.notified()).await.is_ok()
+            if timeout_at(tick::after(Instant::now(), POLL_INTERVAL), shared.accounts.changed.notified()).await.is_ok()
                 || !shared.serving.load(Relaxed)
             {
                 next = 0;
@@ -52,13 +49,13 @@ pub(crate) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, confi
             if !shared.serving.load(Relaxed) || now < next {
                 continue;
             }
-            match engine.people().end_old_passwords(now, SQL).await {
-                Ok(end) => (next, warned) = (end.unwrap_or(u64::MAX).min(now + LATEST), false),
+            match engine.people().end_old_passwords(now, SQL_TIMEOUT).await {
+                Ok(expiry) => (next, warned) = (expiry.unwrap_or(u64::MAX).min(now + RESCAN_S), false),
                 Err(error) => {
                     if !std::mem::replace(&mut warned, true) {
                         tracing::warn!(%error, "An expired password may still be valid; the agent keeps trying to revoke it");
                     }
-                    sleep(LOOK).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             }
         }
@@ -69,7 +66,7 @@ fn now() -> u64 {
     clock::wall_ms() / 1000
 }
 
-fn first_passwords(config: &Config) -> Vec<(String, PathBuf)> {
+fn password_files(config: &Config) -> Vec<(String, PathBuf)> {
     let Some(application) = config.database.as_ref().and_then(|database| database.application.as_ref()) else {
         return Vec::new();
     };
@@ -78,26 +75,26 @@ fn first_passwords(config: &Config) -> Vec<(String, PathBuf)> {
     others.chain([(application.user.clone(), application.password_file.clone())]).collect()
 }
 
-/// Gives an account another password; only where the server serves.
-pub(crate) async fn renew(shared: &Shared, wish: &NewPassword) -> Result<Value, ActError> {
-    let Some(engine) = shared.people.engine.get().filter(|_| shared.serving.load(Relaxed)) else {
+/// Changes an account's password. Works only on the primary.
+pub(crate) async fn rotate(shared: &Shared, request: &NewPassword) -> Result<Value, ActError> {
+    let Some(engine) = shared.accounts.engine.get().filter(|_| shared.serving.load(Relaxed)) else {
         return Err(ActError::Unavailable("this member is not the primary: send the request to the primary".to_owned()));
     };
     let now = now();
-    let asked = regent_engine::NewPassword {
-        account: wish.account.clone(),
-        password: Secret::new(wish.password.reveal()),
-        keep_until: (wish.keep_s > 0).then(|| now.saturating_add(wish.keep_s)),
+    let change = regent_engine::NewPassword {
+        account: request.account.clone(),
+        password: Secret::new(request.password.reveal()),
+        keep_until: (request.keep_s > 0).then(|| now.saturating_add(request.keep_s)),
         now,
     };
-    asked.check().map_err(ActError::Invalid)?;
-    match engine.people().renew_password(&asked, SQL).await {
+    change.check().map_err(ActError::Invalid)?;
+    match engine.people().renew_password(&change, SQL_TIMEOUT).await {
         Ok(login) => {
-            shared.people.changed.notify_one();
-            tracing::info!(account = wish.account, user = login.user, "Changed the password of an account");
-            let mut first = shared.people.first.get().into_iter().flatten();
+            shared.accounts.changed.notify_one();
+            tracing::info!(account = request.account, user = login.user, "Changed the password of an account");
+            let mut files = shared.accounts.password_files.get().into_iter().flatten();
             let account = login.user.strip_suffix("_2").unwrap_or(&login.user);
-            let settings_file = first.find(|(user, _)| user == account).map(|(_, file)| file.into());
+            let settings_file = files.find(|(user, _)| user == account).map(|(_, file)| file.into());
             let old_until = login.old_until.and_then(|until| until.try_into().ok());
             Ok(json!(PasswordChanged { user: Some(login.user), old_until, changed: Some(login.is_new), settings_file }))
         }

@@ -1,4 +1,4 @@
-//! Applies the commit delay ([`regent_core::member::Member::commit_delay`]) to the server.
+//! Applies the commit delay ([`regent_core::on_member::Member::commit_delay`]) to the server.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -6,25 +6,22 @@ use std::time::Duration;
 use super::probes::Prober;
 use crate::tick;
 
-/// After the server has not taken it.
-const AGAIN: Duration = Duration::from_secs(1);
-
-// === impl Prober ===
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Prober {
-    /// Ends with the runtime. Begins with none, whatever the settings: the agent before this one may have left a delay.
-    pub(crate) async fn brake(self) {
-        let mut wanted = self.shared.commit_delay.subscribe();
+    /// Runs until the agent exits. It always clears the delay first, because the previous agent may have left one.
+    pub(crate) async fn throttle(self) {
+        let mut desired = self.shared.commit_delay.subscribe();
         let mut was_zero = true;
         loop {
-            let delay = *wanted.borrow_and_update();
+            let delay = *desired.borrow_and_update();
             if std::mem::replace(&mut was_zero, delay.is_zero()) && !delay.is_zero() {
                 tracing::warn!("Replicas apply more slowly than this primary writes: commits are slowed down (max_backlog_ms)");
             }
             let is_set = self.delay_commits(delay).await;
             tokio::select! {
-                changed = wanted.changed() => if changed.is_err() { return },
-                () = tick::rest(AGAIN), if !is_set => {}
+                changed = desired.changed() => if changed.is_err() { return },
+                () = tick::sleep(RETRY_DELAY), if !is_set => {}
             }
         }
     }

@@ -9,30 +9,28 @@ use super::probes::Prober;
 
 const PERIOD: Duration = Duration::from_secs(30);
 const DEADLINE: Duration = Duration::from_secs(5);
-/// Of so many looks one asks for sizes.
-const SIZES: u32 = 10;
-/// The first look: a server that has just started has better things to do.
-const FIRST: Duration = Duration::from_secs(5);
-
-// === impl Prober ===
+/// Every nth poll also reads the database sizes.
+const SIZES_EVERY: u32 = 10;
+/// Avoids extra load on a server that has just started.
+const INITIAL_DELAY: Duration = Duration::from_secs(5);
 
 impl Prober {
-    pub(crate) async fn counts(self) {
-        let mut looks = 0_u32;
-        let mut pause = FIRST;
+    pub(crate) async fn poll_counters(self) {
+        let mut polls = 0_u32;
+        let mut pause = INITIAL_DELAY;
         loop {
             sleep(std::mem::replace(&mut pause, PERIOD)).await;
             if !self.shared.server_up.load(Ordering::Relaxed) {
-                self.shared.conditions.metrics().database.take(None);
-                (looks, pause) = (0, FIRST);
+                self.shared.conditions.metrics().database.update(None);
+                (polls, pause) = (0, INITIAL_DELAY);
                 continue;
             }
-            let counts = self.engine.counts(looks.is_multiple_of(SIZES), DEADLINE).await;
+            let counts = self.engine.counts(polls.is_multiple_of(SIZES_EVERY), DEADLINE).await;
             if let Err(error) = &counts {
                 tracing::debug!(%error, "Cannot read the server's counters");
             }
-            self.shared.conditions.metrics().database.take(counts.ok().as_ref());
-            looks = looks.wrapping_add(1);
+            self.shared.conditions.metrics().database.update(counts.ok().as_ref());
+            polls = polls.wrapping_add(1);
         }
     }
 }

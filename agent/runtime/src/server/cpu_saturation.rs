@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use regent_core::member::Input;
 use regent_engine::{EngineError, Fault};
-use regent_supervisor::protocol::{Ask, Done};
+use regent_supervisor::protocol::{Rpc, RpcReply};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
@@ -21,17 +21,16 @@ use super::probes::Prober;
 use crate::event_loop::Event;
 
 /// Probes of a saturated server wait this many times longer.
-const LONGER: u32 = 8;
+const TIMEOUT_FACTOR: u32 = 8;
 /// Saturation has ended after this many samples without it.
 const CALM_SAMPLES: u32 = 6;
-/// A disk that takes longer to sync one small write has a queue, microseconds.
+/// A disk that takes longer to sync one small write has a queue.
 const SLOW_SYNC_US: u64 = 250_000;
 
-/// What the probes know of it.
 #[derive(Debug, Default)]
 pub(crate) struct CpuSaturation {
-    late: Notify,
-    is_there: AtomicBool,
+    timed_out: Notify,
+    saturated: AtomicBool,
     disk_is_slow: AtomicBool,
     last_write_was_short: AtomicBool,
 }
@@ -64,77 +63,75 @@ impl Sample {
 }
 
 impl CpuSaturation {
-    /// A probe has ended.
-    pub(crate) fn note(&self, error: Option<&EngineError>) {
+    /// Records a probe's result. A timeout starts the sampling.
+    pub(crate) fn note_probe(&self, error: Option<&EngineError>) {
         if error.is_some_and(|error| error.fault == Fault::Timeout) {
-            self.late.notify_one();
+            self.timed_out.notify_one();
         }
     }
 
-    pub(crate) fn note_disk(&self, probed: &Result<Done, EngineError>, timed_out: bool) {
-        let is_slow = timed_out || matches!(probed, Ok(Done::Probed { us, .. }) if *us > SLOW_SYNC_US);
+    pub(crate) fn note_disk(&self, probed: &Result<RpcReply, EngineError>, timed_out: bool) {
+        let is_slow = timed_out || matches!(probed, Ok(RpcReply::Probed { us, .. }) if *us > SLOW_SYNC_US);
         self.disk_is_slow.store(is_slow, Ordering::Relaxed);
     }
 
     /// Whether the server is saturated, or its disk is slow or stalled.
     pub(crate) fn is_server_slow(&self) -> bool {
-        self.is_there.load(Ordering::Relaxed) || self.disk_is_slow.load(Ordering::Relaxed)
+        self.saturated.load(Ordering::Relaxed) || self.disk_is_slow.load(Ordering::Relaxed)
     }
 
-    /// For a probe of the server, whose deadline is `usual`.
-    pub(crate) fn deadline(&self, usual: Duration) -> Duration {
-        if self.is_there.load(Ordering::Relaxed) { usual * LONGER } else { usual }
+    /// Extends the `base` deadline of a probe while the server is saturated.
+    pub(crate) fn deadline(&self, base: Duration) -> Duration {
+        if self.saturated.load(Ordering::Relaxed) { base * TIMEOUT_FACTOR } else { base }
     }
 
-    /// The same for the write probe. Every second one stays short, because only a probe that still waits shows a backup's lock.
-    pub(crate) fn deadline_of_write(&self, usual: Duration) -> Duration {
-        if self.last_write_was_short.fetch_not(Ordering::Relaxed) { self.deadline(usual) } else { usual }
+    /// The same for the write probe. Every second one stays short, because a backup's lock is visible only while a probe waits
+    /// for it.
+    pub(crate) fn write_deadline(&self, base: Duration) -> Duration {
+        if self.last_write_was_short.fetch_not(Ordering::Relaxed) { self.deadline(base) } else { base }
     }
 }
 
 impl Prober {
-    pub(crate) async fn crowd(self) {
-        let crowd = &self.shared.crowd;
+    pub(crate) async fn watch_saturation(self) {
+        let load = &self.shared.saturation;
         loop {
-            crowd.late.notified().await;
+            load.timed_out.notified().await;
             let (mut calm, mut before) = (0, Sample::default());
             while calm < CALM_SAMPLES {
                 calm += 1;
                 let sample = self.sample().await;
-                let disk = Disk { works: self.disk_works(), is_slow: crowd.disk_is_slow.load(Ordering::Relaxed) };
+                let disk = Disk { works: self.disk_works(), is_slow: load.disk_is_slow.load(Ordering::Relaxed) };
                 if sample.is_idle_since(before) {
                     self.shared.send(Event::Member(Box::new(Input::Stalled))).await;
                 } else if sample.is_saturated(before, disk) {
                     calm = 0;
                     self.shared.send(Event::Member(Box::new(Input::Crowded))).await;
-                    if !crowd.is_there.swap(true, Ordering::Relaxed) {
+                    if !load.saturated.swap(true, Ordering::Relaxed) {
                         tracing::warn!(
                             "The server responds slowly because of CPU or disk saturation: extending the probe deadlines"
                         );
                     }
                 }
                 before = sample;
-                sleep(self.usual_deadline()).await;
+                sleep(self.base_deadline()).await;
             }
-            if crowd.is_there.swap(false, Ordering::Relaxed) {
+            if load.saturated.swap(false, Ordering::Relaxed) {
                 tracing::info!("The server's saturation has ended");
             }
         }
     }
 
     async fn sample(&self) -> Sample {
-        let began = Instant::now();
-        let ask = async |what| self.shared.host().ask(what, self.usual_deadline() * LONGER).await;
-        if !matches!(ask(Ask::hello()).await, Ok(Done::Hello(hello)) if hello.sees_crowds) {
+        let started = Instant::now();
+        let call = async |rpc| self.shared.host().ask(rpc, self.base_deadline() * TIMEOUT_FACTOR).await;
+        if !matches!(call(Rpc::hello()).await, Ok(RpcReply::Hello(hello)) if hello.sees_crowds) {
             return Sample::default();
         }
-        match ask(Ask::Crowd).await {
-            Ok(Done::Crowd { is_there, idle_mark, disk_writes }) => Sample {
-                supervisor_starved: began.elapsed() > self.usual_deadline(),
-                waits_for_cpu: is_there,
-                idle_mark,
-                disk_writes,
-            },
+        match call(Rpc::Crowd).await {
+            Ok(RpcReply::Crowd { is_there: waits_for_cpu, idle_mark, disk_writes }) => {
+                Sample { supervisor_starved: started.elapsed() > self.base_deadline(), waits_for_cpu, idle_mark, disk_writes }
+            }
             _ => Sample::default(),
         }
     }
@@ -144,21 +141,21 @@ impl Prober {
 mod tests {
     use super::*;
 
-    const LATE: Disk = Disk { works: false, is_slow: true };
+    const SLOW_DISK: Disk = Disk { works: false, is_slow: true };
 
     fn after_writes(count: u64) -> Sample {
         Sample { disk_writes: Some(count), ..Sample::default() }
     }
 
     #[test]
-    fn a_slow_disk_excuses_the_server_only_while_it_completes_writes() {
-        assert!(after_writes(9).is_saturated(after_writes(5), LATE));
-        assert!(!Sample { waits_for_cpu: true, ..after_writes(5) }.is_saturated(after_writes(5), LATE));
+    fn slow_disk_counts_as_saturation_only_while_it_completes_writes() {
+        assert!(after_writes(9).is_saturated(after_writes(5), SLOW_DISK));
+        assert!(!Sample { waits_for_cpu: true, ..after_writes(5) }.is_saturated(after_writes(5), SLOW_DISK));
         assert!(!after_writes(9).is_saturated(after_writes(5), Disk { works: true, is_slow: false }));
     }
 
     #[test]
     fn a_supervisor_that_answers_late_shows_saturation() {
-        assert!(Sample { supervisor_starved: true, ..Sample::default() }.is_saturated(Sample::default(), LATE));
+        assert!(Sample { supervisor_starved: true, ..Sample::default() }.is_saturated(Sample::default(), SLOW_DISK));
     }
 }

@@ -9,13 +9,11 @@ use crate::tick;
 const PERIOD: Duration = Duration::from_secs(5);
 const DEADLINE: Duration = Duration::from_secs(5);
 
-// === impl Prober ===
-
 impl Prober {
     pub(crate) async fn dead_clients(self) {
         let Some(clients) = self.engine.client_control() else { return };
         loop {
-            tick::rest(PERIOD).await;
+            tick::sleep(PERIOD).await;
             if self.shared.server_up.load(Ordering::Relaxed)
                 && let Err(error) = clients.end_dead_clients(DEADLINE).await
             {

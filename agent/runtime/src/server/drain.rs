@@ -1,4 +1,4 @@
-//! Closes client sessions during the drain period of a former primary ([`regent_core::member::Member::is_draining`]).
+//! Closes client sessions during the drain period of a former primary ([`regent_core::on_member::Member::is_draining`]).
 
 use std::time::Duration;
 
@@ -6,10 +6,8 @@ use super::probes::Prober;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
-// === impl Prober ===
-
 impl Prober {
-    /// Ends with the runtime.
+    /// Runs until the agent exits.
     pub(crate) async fn drain(self) {
         let mut draining = self.shared.draining.subscribe();
         while draining.wait_for(|draining| *draining).await.is_ok() {

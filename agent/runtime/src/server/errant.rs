@@ -23,13 +23,12 @@ use crate::event_loop::Event;
 use crate::shared::Shared;
 
 /// Deadline for reading the binlog.
-pub(crate) const INSPECT: Duration = Duration::from_secs(30);
-/// Deadline of a repair.
-pub(crate) const REPAIR: Duration = Duration::from_secs(10);
-/// How the status of a MariaDB replica ends when its applier has met an errant transaction.
+pub(crate) const INSPECT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
+/// The suffix of a MariaDB applier's error when it hits an errant transaction.
 const OUT_OF_ORDER: &str = "(1950)";
 
-/// What may need a repair. Any change starts the attempts again.
+/// Possibly errant transactions. Any change resets the repair attempts.
 #[derive(Clone, PartialEq)]
 pub(crate) struct Suspects {
     epoch: Epoch,
@@ -37,7 +36,7 @@ pub(crate) struct Suspects {
     blocks_applier: bool,
 }
 
-pub(crate) fn of(engine: &dyn DatabaseEngine) -> Option<&dyn ErrantTransactions> {
+pub(crate) fn support(engine: &dyn DatabaseEngine) -> Option<&dyn ErrantTransactions> {
     engine.binlog_replication()?.errant()
 }
 
@@ -46,16 +45,16 @@ pub(crate) fn primary(shared: &Shared) -> Option<Primary> {
     let newest = shared.snapshot.read().unwrap_or_else(PoisonError::into_inner).0.epoch;
     let primary = shared.consensus().state().borrow().state.primary.clone()?;
     let is_current = newest != Epoch::default() && primary.epoch >= newest;
-    (is_current && primary.member != shared.me && !primary.member.is_outside()).then_some(primary)
+    (is_current && primary.member != shared.me && !primary.member.is_source()).then_some(primary)
 }
 
-/// Notes the suspects in `status`. An applier that they block does not count as diverged before they are inspected.
+/// Records the suspects in `status`. An applier that they block does not count as diverged before they are inspected.
 pub(crate) fn observe(shared: &Shared, mut status: Status) -> Status {
     if status.position.timeline().is_some() {
         return status;
     }
-    let stands_by = shared.consensus().state().borrow().state.stands_by();
-    let blocked = status.receiver.as_mut().filter(|receiver| !stands_by && receiver.error.ends_with(OUT_OF_ORDER));
+    let is_standby = shared.consensus().state().borrow().state.is_standby();
+    let blocked = status.receiver.as_mut().filter(|receiver| !is_standby && receiver.error.ends_with(OUT_OF_ORDER));
     let blocks_applier = blocked.is_some_and(|receiver| std::mem::take(&mut receiver.diverged));
     let suspects = primary(shared).and_then(|primary| {
         let gtids = errant::suspects(shared.me, &status.position, &primary);
@@ -85,7 +84,7 @@ pub(crate) async fn watch(shared: Arc<Shared>, engine: Arc<dyn DatabaseEngine>) 
     let (mut suspects, mut attempts) = (shared.errant.subscribe(), 0);
     loop {
         let has_suspects = suspects.borrow_and_update().is_some();
-        let is_settled = !has_suspects || attempt(&shared, &*engine).await;
+        let is_settled = !has_suspects || try_repair(&shared, &*engine).await;
         attempts += 1;
         let pause = ERRANT_REPAIR.pause(attempts).filter(|_| !is_settled);
         if timeout(pause.unwrap_or(Duration::MAX), suspects.changed()).await.is_ok() {
@@ -94,25 +93,25 @@ pub(crate) async fn watch(shared: Arc<Shared>, engine: Arc<dyn DatabaseEngine>) 
     }
 }
 
-/// Whether nothing is left to try.
-async fn attempt(shared: &Shared, engine: &dyn DatabaseEngine) -> bool {
+/// Returns whether no retry is needed.
+async fn try_repair(shared: &Shared, engine: &dyn DatabaseEngine) -> bool {
     if engine.kind() == EngineKind::Mariadb {
-        // The repair changes this member's position, so it must not run beside a freeze or a promotion.
+        // The repair changes this member's position, so it must not run concurrently with a freeze or a promotion.
         shared.send(Event::Member(Box::new(Input::FollowAnew))).await;
         return false;
     }
-    let Some((errant, primary)) = of(engine).zip(primary(shared)) else { return false };
+    let Some((errant, primary)) = support(engine).zip(primary(shared)) else { return false };
     let covered = request_cover(shared, errant, &primary).await;
     covered.inspect_err(|error| tracing::info!(%error, "Errant transactions are not covered yet")).is_ok()
 }
 
 async fn request_cover(shared: &Shared, errant: &dyn ErrantTransactions, primary: &Primary) -> anyhow::Result<()> {
-    let held = match shared.consensus().call(primary.member, PeerRequest::MemberStatus, REPAIR).await? {
+    let position = match shared.consensus().call(primary.member, PeerRequest::MemberStatus, REPAIR_TIMEOUT).await? {
         PeerReply::Member(view) if view.writable => view.held,
         _ => None,
     };
-    let held = held.ok_or_else(|| anyhow::anyhow!("the primary has not reported its position"))?;
-    let found = match errant.inspect(&held, &primary.origin, INSPECT).await {
+    let position = position.ok_or_else(|| anyhow::anyhow!("the primary has not reported its position"))?;
+    let found = match errant.inspect(&position, &primary.origin, INSPECT_TIMEOUT).await {
         Err(error) if error.fault == Fault::Diverged => {
             tracing::warn!(%error, "This replica has an errant transaction that only a reclone removes");
             None
@@ -120,7 +119,7 @@ async fn request_cover(shared: &Shared, errant: &dyn ErrantTransactions, primary
         found => found?,
     };
     let Some(found) = found else { return Ok(()) };
-    match shared.consensus().call(primary.member, PeerRequest::CoverErrant(found), REPAIR).await? {
+    match shared.consensus().call(primary.member, PeerRequest::CoverErrant(found), REPAIR_TIMEOUT).await? {
         PeerReply::Done => Ok(()),
         other => anyhow::bail!("the primary answered {other:?}"),
     }
@@ -128,10 +127,10 @@ async fn request_cover(shared: &Shared, errant: &dyn ErrantTransactions, primary
 
 /// On a MySQL primary: answers [`PeerRequest::CoverErrant`].
 pub(crate) async fn cover(engine: Option<&dyn DatabaseEngine>, gtids: &Position) -> PeerReply {
-    let Some(errant) = engine.filter(|engine| engine.kind() == EngineKind::Mysql).and_then(of) else {
+    let Some(errant) = engine.filter(|engine| engine.kind() == EngineKind::Mysql).and_then(support) else {
         return PeerReply::Failed("this member has no MySQL server".to_owned());
     };
-    match errant.repair(gtids, &Position::empty(EngineKind::Mysql), REPAIR).await {
+    match errant.repair(gtids, &Position::empty(EngineKind::Mysql), REPAIR_TIMEOUT).await {
         Ok(()) => {
             tracing::info!(%gtids, "Covered a replica's errant transactions, which changed no data");
             PeerReply::Done

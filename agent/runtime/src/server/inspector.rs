@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use regent_api::ActError;
-use regent_supervisor::protocol::{Ask, Done, Hello, Usage};
+use regent_supervisor::protocol::{Hello, Rpc, RpcReply, Usage};
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -12,58 +12,58 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::shared::Shared;
 
 const DEADLINE: Duration = Duration::from_millis(2500);
-/// Lease renewals use the same connection, so readers take turns and pause first.
+/// Lease renewals use the same connection, so reads are serialized and pause first.
 const PAUSE: Duration = Duration::from_millis(50);
 /// CPU use is the mean since the previous reading, which must be within these ages.
-const SHORTEST: Duration = Duration::from_millis(500);
-const LONGEST: Duration = Duration::from_secs(15);
+const MIN_WINDOW: Duration = Duration::from_millis(500);
+const MAX_WINDOW: Duration = Duration::from_secs(15);
 
 pub(crate) struct Inspector {
     shared: Arc<Shared>,
-    turn: Mutex<Option<Reading>>,
+    last_reading: Mutex<Option<Reading>>,
 }
 
 struct Reading {
     at: Instant,
     usage: Usage,
-    answer: Value,
+    report: Value,
 }
 
 impl Inspector {
     pub(crate) fn new(shared: &Arc<Shared>) -> Self {
-        Self { shared: Arc::clone(shared), turn: Mutex::default() }
+        Self { shared: Arc::clone(shared), last_reading: Mutex::default() }
     }
 
     pub(crate) async fn log(&self) -> Result<String, ActError> {
-        in_time(async {
-            let _turn = self.turn.lock().await;
+        with_timeout(async {
+            let _guard = self.last_reading.lock().await;
             // An older supervisor keeps only 2 KiB of one run.
-            let what = match self.hello().await? {
-                Hello { has_diagnostics: true, .. } => Ask::Log,
-                Hello { running: Some(_), .. } => Ask::Listen,
+            let rpc = match self.hello().await? {
+                Hello { has_diagnostics: true, .. } => Rpc::Log,
+                Hello { running: Some(_), .. } => Rpc::Listen,
                 Hello { last_exit, .. } => return Ok(last_exit.map(|exit| exit.tail).unwrap_or_default()),
             };
-            if let Done::Said { words } = self.ask(what).await? { Ok(words) } else { Err(unexpected()) }
+            if let RpcReply::Said { words: text } = self.call(rpc).await? { Ok(text) } else { Err(unexpected()) }
         })
         .await
     }
 
     pub(crate) async fn resources(&self) -> Result<Value, ActError> {
-        in_time(async {
-            let mut last = self.turn.lock().await;
+        with_timeout(async {
+            let mut last = self.last_reading.lock().await;
             let before = match &*last {
-                Some(last) if last.at.elapsed() < SHORTEST => return Ok(last.answer.clone()),
-                Some(last) if last.at.elapsed() < LONGEST => last.usage,
+                Some(last) if last.at.elapsed() < MIN_WINDOW => return Ok(last.report.clone()),
+                Some(last) if last.at.elapsed() < MAX_WINDOW => last.usage,
                 _ => {
                     let first = self.usage().await?;
-                    sleep(SHORTEST).await;
+                    sleep(MIN_WINDOW).await;
                     first
                 }
             };
             let usage = self.usage().await?;
-            let answer = describe(before, usage);
-            *last = Some(Reading { at: Instant::now(), usage, answer: answer.clone() });
-            Ok(answer)
+            let report = describe(before, usage);
+            *last = Some(Reading { at: Instant::now(), usage, report: report.clone() });
+            Ok(report)
         })
         .await
     }
@@ -72,17 +72,17 @@ impl Inspector {
         if !self.hello().await?.has_diagnostics {
             return Err(ActError::Conflict("the supervisor is too old to report resource use: restart this member".to_owned()));
         }
-        if let Done::Usage(usage) = self.ask(Ask::Usage).await? { Ok(usage) } else { Err(unexpected()) }
+        if let RpcReply::Usage(usage) = self.call(Rpc::Usage).await? { Ok(usage) } else { Err(unexpected()) }
     }
 
     async fn hello(&self) -> Result<Hello, ActError> {
         sleep(PAUSE).await;
-        if let Done::Hello(hello) = self.ask(Ask::hello()).await? { Ok(hello) } else { Err(unexpected()) }
+        if let RpcReply::Hello(hello) = self.call(Rpc::hello()).await? { Ok(hello) } else { Err(unexpected()) }
     }
 
-    async fn ask(&self, what: Ask) -> Result<Done, ActError> {
+    async fn call(&self, rpc: Rpc) -> Result<RpcReply, ActError> {
         let host = self.shared.host.get().ok_or_else(|| ActError::Conflict("a witness has no database server".to_owned()))?;
-        host.ask(what, DEADLINE).await.map_err(|error| ActError::Unavailable(error.detail))
+        host.ask(rpc, DEADLINE).await.map_err(|error| ActError::Unavailable(error.detail))
     }
 }
 
@@ -95,7 +95,7 @@ fn describe(before: Usage, now: Usage) -> Value {
     })
 }
 
-async fn in_time<T>(work: impl Future<Output = Result<T, ActError>>) -> Result<T, ActError> {
+async fn with_timeout<T>(work: impl Future<Output = Result<T, ActError>>) -> Result<T, ActError> {
     timeout(DEADLINE, work).await.map_err(|_| ActError::Unavailable("the supervisor did not answer in time".to_owned()))?
 }
 

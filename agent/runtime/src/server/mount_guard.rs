@@ -11,16 +11,15 @@ use tokio::time::timeout;
 
 use crate::shared::Shared;
 
-/// A check that takes longer is shown. It is not abandoned, because the server could not start on a hung volume either.
-const SLOW: Duration = Duration::from_secs(10);
+/// A check that takes longer appears in the status. It is not abandoned, because the server could not start on a hung volume
+/// either.
+const SLOW_CHECK: Duration = Duration::from_secs(10);
 
 pub(crate) struct MountGuard {
     shared: Arc<Shared>,
     /// `None` in a pod, which never starts without its volumes.
     mount: Option<DataMount>,
 }
-
-// === impl MountGuard ===
 
 impl MountGuard {
     pub(crate) fn new(config: &Config, shared: &Arc<Shared>) -> Self {
@@ -49,7 +48,7 @@ impl MountGuard {
     async fn check(&self, supervisor: Option<u64>) -> bool {
         let Some(mount) = self.mount.clone() else { return true };
         let mut check = spawn_blocking(move || mount.problem(supervisor));
-        let checked = match timeout(SLOW, &mut check).await {
+        let checked = match timeout(SLOW_CHECK, &mut check).await {
             Ok(checked) => checked,
             Err(_) => {
                 self.shared.unmounted.send_replace(Some("the data volume does not respond".to_owned()));

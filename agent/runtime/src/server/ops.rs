@@ -19,7 +19,7 @@ use regent_core::restore::is_upgrade_due;
 use regent_core::{ClusterState, MemberId, Position};
 use regent_engine::traits::{DatabaseEngine, WalRecovery};
 use regent_engine::{EngineError, Fault, SyncRule};
-use regent_supervisor::protocol::{Ask, Done, Job};
+use regent_supervisor::protocol::{Job, Rpc, RpcReply};
 pub(crate) use stop::kill;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -28,44 +28,41 @@ use tokio_util::sync::CancellationToken;
 use crate::data::upgrade;
 use crate::shared::Shared;
 
-/// Between two looks whether the agent's account works by now.
-const DENIED_AGAIN: Duration = Duration::from_secs(1);
-/// How often it is tried to mark the data directory.
+/// The pause after the server has rejected the agent's account.
+const LOGIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Attempts to mark the data directory with the cluster ID.
 const CLAIM_ATTEMPTS: u32 = 5;
-/// Freeze, follow, pause, admit.
-const SHORT: Duration = Duration::from_secs(3);
-/// A primary tells what it does within this.
-const ASK_PRIMARY: Duration = Duration::from_millis(500);
-/// The least deadline of a promotion. The lease bounds it as well.
-const PROMOTE: Duration = Duration::from_secs(10);
-/// A planned stop of writes.
-const DEMOTE: Duration = Duration::from_secs(4);
-/// Longest sync of a copy that the kernel has in its memory still.
-pub(crate) const SWAP_IN: Duration = Duration::from_secs(3600);
+/// For short operations such as freeze, follow, pause and admit.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// For a status request to the primary's agent.
+const PEER_TIMEOUT: Duration = Duration::from_millis(500);
+/// The minimum deadline of a promotion. The lease bounds it as well.
+const PROMOTE_TIMEOUT: Duration = Duration::from_secs(10);
+const DEMOTE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Includes syncing a copy that is still in the page cache.
+pub(crate) const SWAP_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Runs operations; one clone per running operation.
+/// Runs operations. Each running operation has its own instance.
 #[derive(Clone)]
-pub(crate) struct Operator {
+pub(crate) struct Executor {
     pub(crate) shared: Arc<Shared>,
     pub(crate) engine: Arc<dyn DatabaseEngine>,
     pub(crate) state: watch::Receiver<Arc<ClusterState>>,
-    /// For an orderly stop of the server; then SIGKILL.
-    pub(crate) stop_patience: Duration,
+    /// Time for a clean shutdown of the server, before SIGKILL.
+    pub(crate) stop_timeout: Duration,
     /// The epoch that [`Op::Demote`] ends, if it belongs to a shutdown.
-    pub(crate) ends: Option<regent_core::Epoch>,
+    pub(crate) ending_epoch: Option<regent_core::Epoch>,
 }
 
-// === impl Operator ===
-
-impl Operator {
-    /// Runs one operation; ends early when the server has ended. When `superseded` is cancelled, it waits for nothing any more that
-    /// only the primary could bring: a freeze must not stand behind a question to a dead one.
+impl Executor {
+    /// Runs one operation, and ends early if the server exits. Once `superseded` is cancelled, it stops waiting for the primary,
+    /// because a freeze must not queue behind a request to a dead one.
     pub(crate) async fn run(self, op: Op, exited: CancellationToken, superseded: CancellationToken) -> OpOutcome {
-        let (shown, name) = (format!("{op:?}"), op.name());
-        let bounded =
+        let (label, name) = (format!("{op:?}"), op.name());
+        let needs_server =
             !matches!(op, Op::Reclone { .. } | Op::TakeIn { .. } | Op::Initialise | Op::EndRecovery | Op::Stop | Op::Demote);
         let work = self.perform(op, superseded);
-        let result = if bounded {
+        let result = if needs_server {
             tokio::select! {
                 result = work => result,
                 () = exited.cancelled() => Err(EngineError::new(name, Fault::Unreachable, "the server has exited")),
@@ -76,7 +73,7 @@ impl Operator {
         self.shared.conditions.operation(name, result.as_ref().err());
         let outcome = result.unwrap_or_else(failed);
         if let OpOutcome::Failed { reason, .. } = &outcome {
-            tracing::warn!(op = shown, reason, "Operation failed");
+            tracing::warn!(op = label, reason, "Operation failed");
         }
         outcome
     }
@@ -87,48 +84,50 @@ impl Operator {
             Op::Start => self.start().await,
             Op::EndRecovery => self.wal_recovery()?.end_recovery(self.shared.host()).await.map(|()| OpOutcome::Done),
             Op::Freeze { reach } => self.freeze(reach.as_ref()).await,
-            Op::Follow { primary, acknowledges, unsynced, primary_holds, mine } => {
-                let followed = self.follow(primary, (acknowledges, unsynced), primary_holds, mine, superseded).await;
-                followed.map_err(|error| self.or_kept(primary, error))
+            Op::Follow { primary, acknowledges, unsynced, primary_holds: primary_pos, mine: local } => {
+                let followed = self.follow(primary, (acknowledges, unsynced), primary_pos, local, superseded).await;
+                followed.map_err(|error| self.protect_writes(primary, error))
             }
-            Op::PauseReceiver => self.engine.pause_receiver(SHORT).await.map(|()| OpOutcome::Done),
+            Op::PauseReceiver => self.engine.pause_receiver(TIMEOUT).await.map(|()| OpOutcome::Done),
             Op::Promote { required_acks, timeline } => self.promote(required_acks, timeline).await,
             Op::PrepareStop => self.prepare_stop().await,
-            Op::Demote if let Some(epoch) = self.ends => self.end_writes(epoch).await,
+            Op::Demote if let Some(epoch) = self.ending_epoch => self.end_writes(epoch).await,
             Op::Demote => self.demote().await,
             Op::SoftFence => self.soft_fence().await,
-            Op::Stop => self.settle_and_stop().await,
-            Op::Admit => self.engine.admit_clients(true, SHORT).await.map(|()| OpOutcome::Done),
-            Op::TakeIn { now, life, new } => Ok(self.take_in(Job::TakeIn { now, life, new }).await),
+            Op::Stop => self.apply_and_stop().await,
+            Op::Admit => self.engine.admit_clients(true, TIMEOUT).await.map(|()| OpOutcome::Done),
+            Op::TakeIn { now: current, life: target, new } => {
+                Ok(self.swap_data(Job::TakeIn { now: current, life: target, new }).await)
+            }
             Op::Reclone { donor, rewind } => self.reclone(donor, rewind).await.map(|()| OpOutcome::Done),
         }
     }
 
     async fn promote(&self, required_acks: u32, timeline: Option<u32>) -> Result<OpOutcome, EngineError> {
         // The coordinator decides when to give up. Its timeout can be one doubling ahead of the state that this member has applied.
-        let deadline = PROMOTE.max(self.state.borrow().promotion_timeout() * 2);
+        let deadline = PROMOTE_TIMEOUT.max(self.state.borrow().promotion_timeout() * 2);
         if let Some((next, recovery)) = timeline.zip(self.engine.wal_recovery()) {
             recovery.pass_timelines(self.shared.host(), next, deadline).await?;
         }
-        self.engine.promote(&self.rule(required_acks), deadline).await?;
+        self.engine.promote(&self.sync_rule(required_acks), deadline).await?;
         self.claim();
         Ok(OpOutcome::Done)
     }
 
-    /// Only one answer says that nothing was changed: after all others it is done again.
-    async fn take_in(&self, job: Job) -> OpOutcome {
-        let mut exchanged = match self.stop().await {
-            Ok(()) => self.shared.host().ask(Ask::Run(job.clone()), SWAP_IN).await,
+    /// Only `Absent` proves that nothing changed. After any other failure, the swap is repeated.
+    async fn swap_data(&self, job: Job) -> OpOutcome {
+        let mut swapped = match self.stop().await {
+            Ok(()) => self.shared.host().ask(Rpc::Run(job.clone()), SWAP_TIMEOUT).await,
             Err(error) => Err(error),
         };
-        if matches!(exchanged, Ok(Done::Absent)) && is_upgrade_due(&self.state.borrow().clone(), self.shared.me) {
-            exchanged = match upgrade::end(&self.shared, &self.state).await {
-                Ok(()) => self.shared.host().ask(Ask::Run(job), SWAP_IN).await,
+        if matches!(swapped, Ok(RpcReply::Absent)) && is_upgrade_due(&self.state.borrow().clone(), self.shared.me) {
+            swapped = match upgrade::finish(&self.shared, &self.state).await {
+                Ok(()) => self.shared.host().ask(Rpc::Run(job), SWAP_TIMEOUT).await,
                 Err(reason) => return OpOutcome::Failed { reason, refused: true, diverged: false, unknown: false },
             };
         }
-        let (reason, refused) = match exchanged {
-            Ok(Done::Absent) => ("there are no restored data to swap in".to_owned(), true),
+        let (reason, refused) = match swapped {
+            Ok(RpcReply::Absent) => ("there are no restored data to swap in".to_owned(), true),
             Ok(_) => return OpOutcome::Done,
             Err(error) => (error.to_string(), false),
         };
@@ -146,7 +145,7 @@ impl Operator {
         state.databases().map(|(id, _)| id).filter(|id| *id != self.shared.me).collect()
     }
 
-    fn rule(&self, required_acks: u32) -> SyncRule {
+    fn sync_rule(&self, required_acks: u32) -> SyncRule {
         SyncRule { required_acks, others: self.others() }
     }
 
@@ -156,54 +155,56 @@ impl Operator {
 
     async fn initialise(&self) -> Result<OpOutcome, EngineError> {
         let members = self.databases();
-        let mut broken = self.shared.broken.subscribe();
+        let mut crash = self.shared.crash_reason.subscribe();
         let host = self.shared.host();
         tokio::select! {
-            made = self.engine.initialise(host, &members) => made.map(|()| OpOutcome::Done),
-            // The engine would wait for it: its server is not expected to end but by an orderly stop.
-            Ok(()) = broken.changed() => {
-                let reason = broken.borrow().clone();
-                let _none = host.ask(Ask::CancelJob, SHORT).await;
+            result = self.engine.initialise(host, &members) => result.map(|()| OpOutcome::Done),
+            // The engine does not expect its server to crash, and would keep waiting for it.
+            Ok(()) = crash.changed() => {
+                let reason = crash.borrow().clone();
+                let _cancelled = host.ask(Rpc::CancelJob, TIMEOUT).await;
                 Err(EngineError::new("initialise", Fault::Server, reason))
             }
         }
     }
 
-    /// The identity of the cluster, once it has had a primary: before that, whoever has data may found it.
-    fn proven_cluster(&self) -> Option<String> {
+    /// The cluster ID, once the cluster has had a primary. Until then, any member with data may bootstrap it.
+    fn established_id(&self) -> Option<String> {
         let state = self.state.borrow();
         state.primary.as_ref().and(state.created.as_ref()).map(|created| created.cluster_id.clone())
     }
 
-    /// Notes in the data directory whose data it holds: whoever follows or serves is known to be on the cluster's history.
+    /// Marks the data directory with the cluster ID. A server that replicates or serves is known to be on the cluster's history.
     fn claim(&self) {
-        let Some(cluster) = self.proven_cluster() else { return };
+        let Some(cluster) = self.established_id() else { return };
         let shared = Arc::clone(&self.shared);
         tokio::spawn(async move {
             for _ in 0..CLAIM_ATTEMPTS {
-                let ask = Ask::Claim { cluster: cluster.clone(), proven: true };
-                match shared.host().ask(ask, SHORT).await {
+                let rpc = Rpc::Claim { cluster: cluster.clone(), proven: true };
+                match shared.host().ask(rpc, TIMEOUT).await {
                     Ok(_) => return,
                     // The data volume's probe may be under way.
                     Err(error) => tracing::debug!(%error, "The data directory is not marked yet"),
                 }
-                sleep(SHORT).await;
+                sleep(TIMEOUT).await;
             }
         });
     }
 
-    /// The server outside that takes the writes.
-    fn outside(&self) -> Result<Box<dyn regent_engine::ExternalServer>, EngineError> {
+    /// The external primary.
+    fn source(&self) -> Result<Box<dyn regent_engine::ExternalServer>, EngineError> {
         let refused = || EngineError::new("find the source server", Fault::Refused, "this member cannot replicate from one");
-        let place = self.shared.outside.as_ref().ok_or_else(refused)?.reach(&*self.engine)?;
-        self.engine.outside(&place).ok_or_else(refused)
+        let endpoint = self.shared.external.as_ref().ok_or_else(refused)?.trusted_endpoint(&*self.engine)?;
+        self.engine.outside(&endpoint).ok_or_else(refused)
     }
 
     /// Runs one operation of the sync set.
     pub(crate) async fn run_sync(self, op: SyncOp) -> Result<Option<Position>, String> {
         let timeout = self.state.borrow().settings.sync_change_timeout();
         let result = match &op {
-            SyncOp::SetRule { required_acks } => self.engine.set_rule(&self.rule(*required_acks), timeout).await.map(|()| None),
+            SyncOp::SetRule { required_acks } => {
+                self.engine.set_rule(&self.sync_rule(*required_acks), timeout).await.map(|()| None)
+            }
             SyncOp::Confirm => self.engine.confirm_rule(timeout).await.map(Some),
             SyncOp::Exclude(member) => self.engine.exclude(*member, timeout).await.map(|()| None),
             SyncOp::Include(member) => self.engine.include(*member, timeout).await.map(|()| None),

@@ -9,7 +9,7 @@ use regent_api::ActError;
 use regent_consensus::CallError;
 use regent_core::member::Input;
 use regent_core::message::{PeerReply, PeerRequest};
-use regent_core::preflight::{self, Check, LIMIT, Readiness};
+use regent_core::preflight::{self, CHECK_TIMEOUT, Check, Readiness};
 use regent_core::state::Phase;
 use regent_core::{MemberId, Position};
 use regent_engine::traits::DatabaseEngine;
@@ -23,40 +23,35 @@ use crate::event_loop::Event;
 use crate::shared::Shared;
 
 const POLL: Duration = Duration::from_millis(25);
-/// Deadline of one query.
-const QUERY: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between two attempts of a primary that is shutting down.
-const RETRY: Duration = Duration::from_millis(200);
-/// Deadline of a question to the Raft leader.
-const ASK_LEADER: Duration = Duration::from_secs(5);
-/// So many blockers are named.
-const NAMED: usize = 3;
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_LISTED: usize = 3;
 const ARCHIVE_BEHIND: &str =
     "the repair of an errant transaction resets its binlog, and the archive has not reached that point yet";
 
-/// What the checks need. A witness has no engine.
+/// A witness has no engine.
 #[derive(Clone)]
 pub(crate) struct Preflight {
     pub(crate) shared: Arc<Shared>,
     pub(crate) engine: Option<Arc<dyn DatabaseEngine>>,
 }
 
-// === impl Preflight ===
-
 impl Preflight {
-    /// What would stall a switchover to `to`, or to the best candidate. Whether one is allowed at all is for the coordinator to say.
+    /// What would stall a switchover to `to`, or to the best candidate. The coordinator decides whether one is allowed at all.
     pub(crate) async fn blocker(&self, to: Option<MemberId>) -> Option<String> {
         let state = Arc::clone(&self.shared.consensus().state().borrow().state);
         let replicas = preflight::replicas(&state, to);
         let primary = state.primary.as_ref().filter(|primary| primary.phase == Phase::Serving && !replicas.is_empty())?.member;
-        let position = match self.ask(primary, Check::Primary).await? {
+        let position = match self.check_member(primary, Check::Primary).await? {
             Readiness::Ready(position) => position,
             Readiness::Blocked(reason) => return Some(preflight::describe(&state, primary, &reason)),
         };
         let mut checks = JoinSet::new();
         for id in replicas {
             let (this, check) = (self.clone(), Check::Replica(position.clone()));
-            checks.spawn(async move { (id, this.ask(id, check).await) });
+            checks.spawn(async move { (id, this.check_member(id, check).await) });
         }
         let mut blocked = BTreeMap::new();
         for (id, readiness) in checks.join_all().await {
@@ -67,8 +62,8 @@ impl Preflight {
         preflight::blocker(&state, to, &blocked)
     }
 
-    /// All checks of `regentctl switchover`, for a switchover that the agent itself wants.
-    pub(crate) async fn objection(&self, to: Option<MemberId>) -> Option<String> {
+    /// Runs all checks of `regentctl switchover` for a switchover that the agent initiates. Returns the first problem.
+    pub(crate) async fn check_all(&self, to: Option<MemberId>) -> Option<String> {
         let leader = self.shared.consensus().leadership().borrow().leader;
         let Some(leader) = leader else { return Some("there is no Raft leader".to_owned()) };
         match self.obstacle(leader, to).await {
@@ -80,7 +75,7 @@ impl Preflight {
 
     /// Why a switchover would fail. Unlike a blocker, `--force` does not override it.
     pub(crate) async fn obstacle(&self, leader: MemberId, to: Option<MemberId>) -> Result<Option<String>, ActError> {
-        if let Some(obstacle) = self.ask_leader(leader, to).await? {
+        if let Some(obstacle) = self.query_leader(leader, to).await? {
             return Ok(Some(obstacle));
         }
         let state = Arc::clone(&self.shared.consensus().state().borrow().state);
@@ -92,40 +87,40 @@ impl Preflight {
         Ok(problems.filter(|problems| !problems.is_empty()).map(|problems| problems.join("; ")))
     }
 
-    async fn ask_leader(&self, leader: MemberId, to: Option<MemberId>) -> Result<Option<String>, ActError> {
+    async fn query_leader(&self, leader: MemberId, to: Option<MemberId>) -> Result<Option<String>, ActError> {
         if leader == self.shared.me {
             let (sender, receiver) = oneshot::channel();
-            self.shared.send(Event::Obstacle(to, sender)).await;
-            let answer = timeout(ASK_LEADER, receiver).await;
-            return answer.ok().and_then(Result::ok).ok_or_else(|| ActError::Unavailable("the agent did not answer".to_owned()));
+            self.shared.send(Event::CheckSwitchover(to, sender)).await;
+            let reply = timeout(LEADER_TIMEOUT, receiver).await;
+            return reply.ok().and_then(Result::ok).ok_or_else(|| ActError::Unavailable("the agent did not answer".to_owned()));
         }
-        match self.shared.consensus().call(leader, PeerRequest::SwitchoverObstacle(to), ASK_LEADER).await {
+        match self.shared.consensus().call(leader, PeerRequest::SwitchoverObstacle(to), LEADER_TIMEOUT).await {
             Ok(PeerReply::Obstacle(obstacle)) => Ok(obstacle),
             other => Err(ActError::Unavailable(format!("the leader {leader} did not answer: {other:?}"))),
         }
     }
 
-    /// A primary that must stop within `patience` waits up to half of it for a switchover without a stall.
-    pub(crate) async fn leave(self, patience: Duration) {
-        let began = Instant::now();
+    /// A primary that must stop within `budget` waits up to half of it for a switchover without a stall.
+    pub(crate) async fn leave(self, budget: Duration) {
+        let started = Instant::now();
         let ready = async {
             while self.blocker(None).await.is_some() {
-                sleep(RETRY).await;
+                sleep(RETRY_DELAY).await;
             }
         };
-        if timeout(patience / 2, ready).await.is_err() {
+        if timeout(budget / 2, ready).await.is_err() {
             tracing::warn!("A switchover may stall writes, but this member has to stop");
         }
-        let patience = patience.saturating_sub(began.elapsed());
-        self.shared.send(Event::Member(Box::new(Input::Leave { patience }))).await;
+        let budget = budget.saturating_sub(started.elapsed());
+        self.shared.send(Event::Member(Box::new(Input::Leave { patience: budget }))).await;
     }
 
     /// `None`: the member's agent is too old to check.
-    async fn ask(&self, member: MemberId, check: Check) -> Option<Readiness> {
+    async fn check_member(&self, member: MemberId, check: Check) -> Option<Readiness> {
         if member == self.shared.me {
-            return Some(answer(&self.shared, self.engine.as_deref(), check).await);
+            return Some(check_local(&self.shared, self.engine.as_deref(), check).await);
         }
-        match self.shared.consensus().call(member, PeerRequest::Preflight(check), LIMIT + QUERY).await {
+        match self.shared.consensus().call(member, PeerRequest::Preflight(check), CHECK_TIMEOUT + QUERY_TIMEOUT).await {
             Ok(PeerReply::Preflight(readiness)) => Some(readiness),
             Ok(_) | Err(CallError::Refused { .. }) => None,
             Err(error) => Some(Readiness::Blocked(format!("its agent does not answer ({error})"))),
@@ -133,8 +128,7 @@ impl Preflight {
     }
 }
 
-/// Checks the local server.
-pub(crate) async fn answer(shared: &Shared, engine: Option<&dyn DatabaseEngine>, check: Check) -> Readiness {
+pub(crate) async fn check_local(shared: &Shared, engine: Option<&dyn DatabaseEngine>, check: Check) -> Readiness {
     let Some(engine) = engine else { return Readiness::Blocked("a witness has no database".to_owned()) };
     let checked = match check {
         Check::Primary => check_primary(engine).await,
@@ -145,41 +139,41 @@ pub(crate) async fn answer(shared: &Shared, engine: Option<&dyn DatabaseEngine>,
 
 /// Waits for the writes that are running now, as a demotion would, but without holding up new ones.
 async fn check_primary(engine: &dyn DatabaseEngine) -> Result<Readiness, EngineError> {
-    let until = Instant::now() + LIMIT;
+    let deadline = Instant::now() + CHECK_TIMEOUT;
     // A maintenance script may have disabled an event just now.
     super::scheduled_events::record(engine).await;
-    let mut writers = engine.writers(QUERY).await?;
-    while !writers.is_empty() && Instant::now() < until {
+    let mut writers = engine.writers(QUERY_TIMEOUT).await?;
+    while !writers.is_empty() && Instant::now() < deadline {
         sleep(POLL).await;
-        let before = std::mem::replace(&mut writers, engine.writers(QUERY).await?);
+        let before = std::mem::replace(&mut writers, engine.writers(QUERY_TIMEOUT).await?);
         writers.retain(|writer| before.iter().any(|earlier| earlier.key == writer.key));
     }
-    let lasting: Vec<_> =
-        writers.into_iter().filter(|writer| writer.is_lasting).map(|writer| writer.description).take(NAMED).collect();
-    if lasting.is_empty() {
-        return Ok(Readiness::Ready(engine.status(QUERY).await?.position));
+    let blocking: Vec<_> =
+        writers.into_iter().filter(|writer| writer.is_lasting).map(|writer| writer.description).take(MAX_LISTED).collect();
+    if blocking.is_empty() {
+        return Ok(Readiness::Ready(engine.status(QUERY_TIMEOUT).await?.position));
     }
-    Ok(Readiness::Blocked(lasting.join(", ")))
+    Ok(Readiness::Blocked(blocking.join(", ")))
 }
 
 async fn check_replica(shared: &Shared, engine: &dyn DatabaseEngine, position: &Position) -> Result<Readiness, EngineError> {
-    let until = Instant::now() + LIMIT;
+    let deadline = Instant::now() + CHECK_TIMEOUT;
     loop {
-        let status = engine.status(QUERY).await?;
+        let status = engine.status(QUERY_TIMEOUT).await?;
         if status.position.contains(position) && status.applied() >= Some(position.amount()) {
             if errant::would_break_archive(shared, &status.position).await {
                 return Ok(Readiness::Blocked(ARCHIVE_BEHIND.to_owned()));
             }
             return Ok(Readiness::Ready(status.position));
         }
-        if Instant::now() >= until {
-            return Ok(Readiness::Blocked(why_behind(&status, &engine.replay_blockers(QUERY).await?)));
+        if Instant::now() >= deadline {
+            return Ok(Readiness::Blocked(lag_reason(&status, &engine.replay_blockers(QUERY_TIMEOUT).await?)));
         }
         sleep(POLL).await;
     }
 }
 
-fn why_behind(status: &Status, blockers: &[String]) -> String {
+fn lag_reason(status: &Status, blockers: &[String]) -> String {
     let Some(receiver) = &status.receiver else { return "it does not replicate yet".to_owned() };
     let size = |bytes: u64| format!("{:.1} MB", bytes as f64 / 1e6);
     match (receiver.unapplied, receiver.unapplied_bytes) {

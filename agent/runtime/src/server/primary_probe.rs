@@ -1,4 +1,4 @@
-//! Asks whether the host of a silent MySQL or MariaDB primary answers.
+//! Probes whether the host of an unresponsive MySQL or MariaDB primary is reachable.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub(crate) async fn probe(shared: &Shared, primary: MemberId, address: &str) -> 
     match (server_answered, agent_answered) {
         (true, _) => Responder::Server,
         (false, true) => Responder::Agent,
-        (false, false) => Responder::Nobody,
+        (false, false) => Responder::Neither,
     }
 }
 

@@ -20,13 +20,13 @@ use std::time::Duration;
 use regent_core::ClusterState;
 use regent_core::member::{AttachedReplica, Input, ProbeKind, ServerFacts};
 use regent_core::message::Receiver;
-use regent_core::pace::REST;
-use regent_core::verify::may_leave;
+use regent_core::pace::IDLE_TICK;
+use regent_core::verify::can_reclone;
 use regent_core::view::VolumeView;
 use regent_engine::traits::DatabaseEngine;
 use regent_engine::{EngineError, Fault, Status};
 use regent_node::clock;
-use regent_supervisor::protocol::{Ask, Done};
+use regent_supervisor::protocol::{Rpc, RpcReply};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -36,26 +36,25 @@ use crate::shared::Shared;
 use crate::tick;
 
 const SLOW_PERIOD: Duration = Duration::from_secs(1);
-/// So many new connections between two that log in.
-const KNOCKS: u32 = 4;
-/// Between two looks at what a person should change some day, and the longest one.
+/// Connection probes without a login between two full logins.
+const PINGS_PER_LOGIN: u32 = 4;
+/// A review checks the databases for non-urgent problems that an operator should fix.
 const REVIEW_PERIOD: Duration = Duration::from_secs(30);
-const REVIEW: Duration = Duration::from_secs(5);
-/// What a review may find; anything else says that it could not look.
-const REVIEWED: [Fault; 4] = [Fault::Collation, Fault::SettingsFile, Fault::CrashUnsafe, Fault::SystemTables];
-/// While no server runs, its volume is looked at in every so many rounds.
-const DOWN_LOOKS: u32 = 10;
-/// After a failure: whether it lasts must be known within the health budget.
-const AGAIN: Duration = Duration::from_millis(100);
-const ATTACHED_SOON: Duration = Duration::from_millis(25);
-/// Less free space than this is none, bytes: a page or two of each of the server's files.
-const ROOM_OF_PRIMARY: u64 = 256 << 10;
-/// A PostgreSQL server receives by segments of 16 MiB.
-const ROOM_OF_REPLICA: u64 = 16 << 20;
-/// How long after a promotion attached replicas are looked for often.
-const ATTACHED_SOON_FOR: Duration = Duration::from_secs(2);
+const REVIEW_TIMEOUT: Duration = Duration::from_secs(5);
+/// The faults that a review can find. Any other means that the review itself failed.
+const REVIEW_FAULTS: [Fault; 4] = [Fault::Collation, Fault::SettingsFile, Fault::CrashUnsafe, Fault::SystemTables];
+/// While the server is down, its volume is probed only in every nth round.
+const DOWN_PROBE_EVERY: u32 = 10;
+/// Short, because a persistent failure must be detected within the health budget.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+const FAST_POLL: Duration = Duration::from_millis(25);
+/// With fewer free bytes the disk counts as full. This is a page or two for each of the server's files.
+const PRIMARY_MIN_FREE: u64 = 256 << 10;
+/// PostgreSQL receives WAL in segments of 16 MiB.
+const REPLICA_MIN_FREE: u64 = 16 << 20;
+/// How long after a promotion the attached replicas are polled at the fast rate.
+const FAST_POLL_WINDOW: Duration = Duration::from_secs(2);
 
-/// What a probe loop needs.
 #[derive(Clone)]
 pub(crate) struct Prober {
     pub(crate) shared: Arc<Shared>,
@@ -63,33 +62,31 @@ pub(crate) struct Prober {
     pub(crate) state: watch::Receiver<Arc<ClusterState>>,
 }
 
-// === impl Prober ===
-
 impl Prober {
-    /// Starts all loops; they end with the runtime.
+    /// Starts all probe loops. They run until the agent exits.
     pub(crate) fn start(self) {
-        tokio::spawn(self.clone().status());
-        tokio::spawn(self.clone().slow(ProbeKind::Connect));
-        tokio::spawn(self.clone().slow(ProbeKind::Write));
-        tokio::spawn(self.clone().disk());
+        tokio::spawn(self.clone().probe_status());
+        tokio::spawn(self.clone().probe_slow(ProbeKind::Connect));
+        tokio::spawn(self.clone().probe_slow(ProbeKind::Write));
+        tokio::spawn(self.clone().probe_disk());
         tokio::spawn(self.clone().review());
-        tokio::spawn(self.clone().archive());
-        tokio::spawn(self.clone().clients());
-        tokio::spawn(self.clone().counts());
+        tokio::spawn(self.clone().maintain_logs());
+        tokio::spawn(self.clone().apply_client_rules());
+        tokio::spawn(self.clone().poll_counters());
         tokio::spawn(self.clone().dead_clients());
         tokio::spawn(self.clone().scheduled_events());
-        tokio::spawn(self.clone().crowd());
-        tokio::spawn(self.clone().brake());
+        tokio::spawn(self.clone().watch_saturation());
+        tokio::spawn(self.clone().throttle());
         tokio::spawn(self.clone().drain());
-        tokio::spawn(self.attached());
+        tokio::spawn(self.poll_replicas());
     }
 
-    /// For an answer of the server.
+    /// The deadline of a probe, extended while the server is saturated.
     pub(crate) fn deadline(&self) -> Duration {
-        self.shared.crowd.deadline(self.usual_deadline())
+        self.shared.saturation.deadline(self.base_deadline())
     }
 
-    pub(crate) fn usual_deadline(&self) -> Duration {
+    pub(crate) fn base_deadline(&self) -> Duration {
         self.state.borrow().settings.probe_timeout()
     }
 
@@ -98,33 +95,33 @@ impl Prober {
         self.shared.suspended.load(Ordering::Relaxed)
     }
 
-    /// Waits until the next look is due, for no longer than `longest`, or for news of the server.
-    async fn pause(&self, longest: Duration) {
-        let (begun, mut pace) = (Instant::now(), self.shared.status_pace.subscribe());
-        let mut news = pin!(self.shared.probe_now.notified());
+    /// Waits until the next poll is due or a server event occurs, but at most for `max`.
+    async fn pause(&self, max: Duration) {
+        let (started, mut interval) = (Instant::now(), self.shared.poll_interval.subscribe());
+        let mut wakeup = pin!(self.shared.probe_now.notified());
         loop {
-            let period = longest.min(*pace.borrow_and_update());
+            let period = max.min(*interval.borrow_and_update());
             tokio::select! {
-                () = &mut news => return,
-                () = sleep_until(tick::after(begun, period)) => return,
-                // By the answer to the last look, as a rule.
-                Ok(()) = pace.changed() => {}
+                () = &mut wakeup => return,
+                () = sleep_until(tick::after(started, period)) => return,
+                // The result of the last poll usually causes this change.
+                Ok(()) = interval.changed() => {}
             }
         }
     }
 
-    async fn status(self) {
+    async fn probe_status(self) {
         loop {
-            self.pause(REST).await;
+            self.pause(IDLE_TICK).await;
             if !self.shared.server_up.load(Ordering::Relaxed) || self.is_suspended() {
-                self.shared.conditions.note(Source::Probe("kept"), None);
+                self.shared.conditions.record(Source::Probe("kept"), None);
                 continue;
             }
             let generation = self.shared.generation.load(Ordering::Relaxed);
-            let (begun, asked_ms) = (Instant::now(), clock::wall_ms());
+            let (started, polled_ms) = (Instant::now(), clock::wall_ms());
             let result = self.engine.status(self.deadline()).await;
-            self.tell("kept", begun, result.as_ref().err()).await;
-            // An operation that ran meanwhile makes the answer void: it may tell of the time before.
+            self.report("kept", started, result.as_ref().err()).await;
+            // An operation ran meanwhile, so the result may be stale.
             if generation != self.shared.generation.load(Ordering::Relaxed) {
                 continue;
             }
@@ -133,125 +130,125 @@ impl Prober {
             }
             let input = match result.map(|status| super::errant::observe(&self.shared, status)) {
                 Ok(status) => Input::Status(Box::new(facts(status, self.disk_works(), self.is_outdated()))),
-                Err(error) if self.is_shown_only(&error) => continue,
-                Err(error) => Input::Probed { kind: ProbeKind::Kept, took: begun.elapsed(), error: Some(error.to_string()) },
+                Err(error) if self.is_report_only(&error) => continue,
+                Err(error) => Input::Probed { kind: ProbeKind::Kept, took: started.elapsed(), error: Some(error.to_string()) },
             };
-            let is_known = matches!(input, Input::Status(_));
+            let has_status = matches!(input, Input::Status(_));
             self.shared.send(Event::Member(Box::new(input))).await;
-            if is_known {
-                self.shared.send(Event::StatusOf(asked_ms)).await;
+            if has_status {
+                self.shared.send(Event::StatusPolled(polled_ms)).await;
             }
         }
     }
 
     /// A probe that costs the server something: a new connection, or a write on a primary.
-    async fn slow(self, kind: ProbeKind) {
-        let wanted = |shared: &Shared| match kind {
+    async fn probe_slow(self, kind: ProbeKind) {
+        let applies = |shared: &Shared| match kind {
             ProbeKind::Write => shared.serving.load(Ordering::Relaxed),
             _ => shared.server_up.load(Ordering::Relaxed),
         };
-        let (mut period, mut knocks) = (SLOW_PERIOD, 0_u32);
+        let (mut period, mut pings) = (SLOW_PERIOD, 0_u32);
         loop {
-            tick::rest(std::mem::replace(&mut period, SLOW_PERIOD)).await;
-            if !wanted(&self.shared) || self.is_suspended() {
-                self.shared.conditions.note(Source::Probe(kind.as_str()), None);
+            tick::sleep(std::mem::replace(&mut period, SLOW_PERIOD)).await;
+            if !applies(&self.shared) || self.is_suspended() {
+                self.shared.conditions.record(Source::Probe(kind.as_str()), None);
                 continue;
             }
             let generation = self.shared.generation.load(Ordering::Relaxed);
-            let begun = Instant::now();
+            let started = Instant::now();
             let result = match kind {
-                // A server may hold a commit until there is room, and write its own tables all the same.
+                // On a full disk, a server may block commits while writes to its own tables still succeed.
                 ProbeKind::Write => {
-                    let written = self.engine.probe_write(self.shared.crowd.deadline_of_write(self.usual_deadline())).await;
-                    self.shared.conditions.disk().map_or(written, Err)
+                    let written = self.engine.probe_write(self.shared.saturation.write_deadline(self.base_deadline())).await;
+                    self.shared.conditions.disk_error().map_or(written, Err)
                 }
-                _ if knocks > 0 => self.engine.knock(self.deadline()).await,
+                _ if pings > 0 => self.engine.knock(self.deadline()).await,
                 _ => self.engine.probe_connect(self.deadline()).await,
             };
-            knocks = if result.is_ok() { knocks.checked_sub(1).unwrap_or(KNOCKS) } else { 0 };
-            self.tell(kind.as_str(), begun, result.as_ref().err()).await;
+            pings = if result.is_ok() { pings.checked_sub(1).unwrap_or(PINGS_PER_LOGIN) } else { 0 };
+            self.report(kind.as_str(), started, result.as_ref().err()).await;
             if generation == self.shared.generation.load(Ordering::Relaxed) {
-                let error = result.err().filter(|error| self.is_illness(kind, error)).map(|error| error.to_string());
+                let error = result.err().filter(|error| self.is_unhealthy(kind, error)).map(|error| error.to_string());
                 if error.is_some() {
-                    period = AGAIN;
+                    period = RETRY_DELAY;
                 }
-                self.shared.send(Event::Member(Box::new(Input::Probed { kind, took: begun.elapsed(), error }))).await;
+                self.shared.send(Event::Member(Box::new(Input::Probed { kind, took: started.elapsed(), error }))).await;
             }
         }
     }
 
-    /// Whether the server is sick, and no person has done this to a healthy one.
-    fn is_illness(&self, kind: ProbeKind, error: &EngineError) -> bool {
+    /// Whether `error` shows an unhealthy server, rather than a user's action on a healthy one.
+    fn is_unhealthy(&self, kind: ProbeKind, error: &EngineError) -> bool {
         match error.fault {
-            // Clients are served; and every successor would have as few transaction numbers.
+            // Existing clients are still served, and any new primary would be equally close to wraparound.
             Fault::TooManyConnections | Fault::Wraparound => false,
-            // A backup's lock goes with the backup; but it may itself wait for commits that wait for a disk.
+            // A backup's lock ends with the backup, unless that waits for commits on a stuck disk.
             Fault::Locked => !self.disk_works(),
-            // Somebody changed the agent's password in the database: every successor has it, too.
+            // A user changed the agent's password in the database, which affects every replica too.
             Fault::Denied if kind == ProbeKind::Connect => false,
-            _ => !self.is_shown_only(error),
+            _ => !self.is_report_only(error),
         }
     }
 
-    /// Whether the stream should be set up anew.
+    /// Whether replication must be reconfigured.
     fn is_outdated(&self) -> bool {
         self.engine.wire().is_outdated()
-            || self.shared.outside.as_ref().is_some_and(regent_node::external::ExternalPrimary::has_moved)
+            || self.shared.external.as_ref().is_some_and(regent_node::external::ExternalPrimary::upstream_changed)
     }
 
     pub(crate) fn disk_works(&self) -> bool {
-        self.shared.disk_answers.load(Ordering::Relaxed) && self.shared.conditions.disk().is_none()
+        self.shared.disk_responds.load(Ordering::Relaxed) && self.shared.conditions.disk_error().is_none()
     }
 
-    /// A wrong password does not make a replica any worse: stopping it would.
-    fn is_shown_only(&self, error: &EngineError) -> bool {
+    /// A wrong password on a replica is only reported, because stopping the replica would do more harm.
+    fn is_report_only(&self, error: &EngineError) -> bool {
         error.fault == Fault::Denied && !self.shared.serving.load(Ordering::Relaxed)
     }
 
-    /// A primary is left alone while any write may still succeed; a replica that has no room for what comes next is told of.
+    /// A primary's disk is full only when no write can succeed. A replica's is full when the next segment would not fit.
     fn too_full(&self, free_bytes: u64) -> Option<EngineError> {
-        let least = if self.shared.serving.load(Ordering::Relaxed) { ROOM_OF_PRIMARY } else { ROOM_OF_REPLICA };
-        let words = || format!("No space left on device: {} KiB are free on the data volume", free_bytes >> 10);
-        (free_bytes < least).then(|| EngineError::new("probe the disk", Fault::DiskFull, words()))
+        let min = if self.shared.serving.load(Ordering::Relaxed) { PRIMARY_MIN_FREE } else { REPLICA_MIN_FREE };
+        let detail = || format!("No space left on device: {} KiB are free on the data volume", free_bytes >> 10);
+        (free_bytes < min).then(|| EngineError::new("probe the disk", Fault::DiskFull, detail()))
     }
 
-    /// The data volume, by the supervisor's probe file. Only what the volume itself says counts: a slow answer does not.
-    async fn disk(self) {
-        let mut down = 0_u32;
+    /// Probes the data volume through the supervisor. Only errors of the volume count as faults, not a slow reply.
+    async fn probe_disk(self) {
+        let mut down_rounds = 0_u32;
         loop {
-            tick::rest(SLOW_PERIOD).await;
+            tick::sleep(SLOW_PERIOD).await;
             if !self.shared.server_up.load(Ordering::Relaxed) {
-                // A server that cannot start for want of room gets some only if that is known.
-                if down.is_multiple_of(DOWN_LOOKS) {
-                    self.measure().await;
+                // If a full disk prevents the server's start, space is freed only once that is measured.
+                if down_rounds.is_multiple_of(DOWN_PROBE_EVERY) {
+                    self.measure_volume().await;
                 }
-                down = down.wrapping_add(1);
+                down_rounds = down_rounds.wrapping_add(1);
                 continue;
             }
-            down = 0;
-            let mut probed = self.shared.host().ask(Ask::ProbeDisk, self.usual_deadline()).await;
+            down_rounds = 0;
+            let mut probed = self.shared.host().ask(Rpc::ProbeDisk, self.base_deadline()).await;
             if matches!(&probed, Err(error) if error.fault == Fault::Tool) {
-                // A small file may be written just then, each second while a snapshot is cut. A disk that hangs still does.
-                sleep(AGAIN).await;
-                probed = self.shared.host().ask(Ask::ProbeDisk, self.usual_deadline()).await;
+                // The supervisor may be writing a small file, such as a snapshot marker. A hung disk also fails the retry.
+                sleep(RETRY_DELAY).await;
+                probed = self.shared.host().ask(Rpc::ProbeDisk, self.base_deadline()).await;
             }
             // `Tool`: the probe before this one has not returned.
             let late = matches!(&probed, Err(error) if matches!(error.fault, Fault::Timeout | Fault::Tool));
-            if self.shared.disk_answers.swap(!late, Ordering::Relaxed) == late {
+            if self.shared.disk_responds.swap(!late, Ordering::Relaxed) == late {
                 self.shared.send(Event::Member(Box::new(Input::DiskProbed { stalled: late }))).await;
             }
-            self.shared.crowd.note_disk(&probed, late);
+            self.shared.saturation.note_disk(&probed, late);
             match probed {
-                Ok(Done::Probed { free_bytes, size_bytes, .. }) => {
+                Ok(RpcReply::Probed { free_bytes, size_bytes, .. }) => {
                     if let Some(wal) = self.engine.wal_retention() {
                         wal.note_room(free_bytes);
                     }
                     self.shared.volume.send_replace(Some(VolumeView { size_bytes, free_bytes }));
-                    self.shared.conditions.note(Source::Disk, self.too_full(free_bytes).as_ref());
+                    self.shared.conditions.record(Source::Disk, self.too_full(free_bytes).as_ref());
                 }
                 Ok(other) => tracing::debug!(?other, "The data volume's probe has no result"),
                 Err(error) if matches!(error.fault, Fault::DiskFull | Fault::DiskFailed) => {
-                    self.shared.conditions.note(Source::Disk, Some(&error));
+                    self.shared.conditions.record(Source::Disk, Some(&error));
                 }
                 Err(error) => tracing::debug!(%error, "The data volume's probe has no result"),
             }
@@ -261,15 +258,15 @@ impl Prober {
 
     /// The write probe reports it too, but may hang for longer than the primary waits before it degrades.
     async fn report_disk_fault(&self) {
-        if let Some(fault) = self.shared.conditions.disk().filter(|_| self.shared.serving.load(Ordering::Relaxed)) {
+        if let Some(fault) = self.shared.conditions.disk_error().filter(|_| self.shared.serving.load(Ordering::Relaxed)) {
             let failed = Input::Probed { kind: ProbeKind::Write, took: Duration::ZERO, error: Some(fault.to_string()) };
             self.shared.send(Event::Member(Box::new(failed))).await;
         }
     }
 
-    async fn measure(&self) {
+    async fn measure_volume(&self) {
         let Some(host) = self.shared.host.get() else { return };
-        if let Ok(Done::Probed { free_bytes, size_bytes, .. }) = host.ask(Ask::ProbeDisk, SLOW_PERIOD).await {
+        if let Ok(RpcReply::Probed { free_bytes, size_bytes, .. }) = host.ask(Rpc::ProbeDisk, SLOW_PERIOD).await {
             self.shared.volume.send_replace(Some(VolumeView { size_bytes, free_bytes }));
         }
     }
@@ -280,46 +277,47 @@ impl Prober {
             if !self.shared.server_up.load(Ordering::Relaxed) {
                 continue;
             }
-            match self.engine.review(REVIEW).await {
-                Err(error) if error.fault == Fault::Diverged => self.comes_back(&error).await,
-                Err(error) if !REVIEWED.contains(&error.fault) => tracing::debug!(%error, "Cannot inspect the databases"),
-                found => {
-                    self.shared.outgrown.send_replace(None);
-                    self.shared.conditions.note(Source::Review, found.as_ref().err());
+            match self.engine.review(REVIEW_TIMEOUT).await {
+                Err(error) if error.fault == Fault::Diverged => self.on_downgrade(&error).await,
+                Err(error) if !REVIEW_FAULTS.contains(&error.fault) => tracing::debug!(%error, "Cannot inspect the databases"),
+                result => {
+                    self.shared.downgrade_warning.send_replace(None);
+                    self.shared.conditions.record(Source::Review, result.as_ref().err());
                 }
             }
         }
     }
 
-    /// Its server is older again than the one that the data have had: it gets those of the primary, if the others suffice meanwhile.
-    async fn comes_back(&self, error: &EngineError) {
+    /// The server is older than the version that last used its data. Reclones from the primary, if the other replicas suffice
+    /// meanwhile.
+    async fn on_downgrade(&self, error: &EngineError) {
         let (state, me) = (self.state.borrow().clone(), self.shared.me);
-        let others = state.sync.members.iter().copied().find(|other| *other != me);
-        // The primary's are no better where a copy of them is so, too.
+        let peer = state.sync.members.iter().copied().find(|other| *other != me);
+        // If a fresh clone has the same problem, the primary's data have it too.
         let helps = self.shared.rejoin() != "reclone";
-        let may = helps && !state.paused && others.is_some_and(|other| may_leave(&state, me, other));
-        let may = may && !self.shared.serving.load(Ordering::Relaxed);
-        tracing::warn!(%error, may, "The server version is older than its data; a replica is recloned if that is safe");
+        let reclone = helps && !state.paused && peer.is_some_and(|other| can_reclone(&state, me, other));
+        let reclone = reclone && !self.shared.serving.load(Ordering::Relaxed);
+        tracing::warn!(%error, reclone, "The server version is older than its data; a replica is recloned if that is safe");
         let warning = format!(
             "{} is newer than its server, and procedures, events or accounts may fail: start the newer server again, or \
              reclone it from an unaffected member (`regentctl reinit`)",
             error.detail
         );
-        self.shared.outgrown.send_replace(Some(warning).filter(|_| !may));
-        if may {
+        self.shared.downgrade_warning.send_replace(Some(warning).filter(|_| !reclone));
+        if reclone {
             self.shared.send(Event::Member(Box::new(Input::Differs { table: error.detail.clone() }))).await;
         }
     }
 
-    async fn attached(self) {
+    async fn poll_replicas(self) {
         let mut serving_since: Option<Instant> = None;
         loop {
-            let soon = serving_since.is_some_and(|since| since.elapsed() < ATTACHED_SOON_FOR);
-            self.pause(if soon { ATTACHED_SOON } else { REST }).await;
+            let is_new = serving_since.is_some_and(|since| since.elapsed() < FAST_POLL_WINDOW);
+            self.pause(if is_new { FAST_POLL } else { IDLE_TICK }).await;
             if self.is_suspended() {
                 continue;
             }
-            self.keep_places().await;
+            self.reserve_slots().await;
             if !self.shared.serving.load(Ordering::Relaxed) {
                 serving_since = None;
                 continue;
@@ -341,21 +339,21 @@ impl Prober {
         }
     }
 
-    /// Clients may have taken all connections, and a replica that lost its stream gets in no more.
-    async fn keep_places(&self) {
+    /// Clients may use up all connections, which would lock out a reconnecting replica.
+    async fn reserve_slots(&self) {
         if self.shared.server_up.load(Ordering::Relaxed)
             && let Some(binlog) = self.engine.binlog_replication()
-            && let Err(error) = binlog.keep_places(self.shared.shut_out.load(Ordering::Relaxed), self.deadline()).await
+            && let Err(error) = binlog.keep_places(self.shared.unattached.load(Ordering::Relaxed), self.deadline()).await
         {
             tracing::debug!(%error, "Cannot reserve connection slots for replicas");
         }
     }
 
-    async fn tell(&self, name: &'static str, begun: Instant, error: Option<&EngineError>) {
-        let ms = begun.elapsed().as_secs_f64() * 1000.0;
-        self.shared.crowd.note(error);
-        self.shared.conditions.note(Source::Probe(name), error);
-        self.shared.conditions.note(Source::Account, error.filter(|error| self.is_shown_only(error)));
+    async fn report(&self, name: &'static str, started: Instant, error: Option<&EngineError>) {
+        let ms = started.elapsed().as_secs_f64() * 1000.0;
+        self.shared.saturation.note_probe(error);
+        self.shared.conditions.record(Source::Probe(name), error);
+        self.shared.conditions.record(Source::Account, error.filter(|error| self.is_report_only(error)));
         let error = error.map(|error| (error.fault.as_str(), error.to_string()));
         self.shared.send(Event::ProbeResult(name, ms, error)).await;
     }
@@ -364,7 +362,7 @@ impl Prober {
 fn facts(status: Status, disk_works: bool, outdated: bool) -> ServerFacts {
     let receiver = status.receiver.as_ref();
     let waits_at = (status.waiting_commits > 0).then(|| match &*status.acknowledged {
-        // Its position moves only when something was acknowledged.
+        // The position advances only on an acknowledgement.
         "" => status.position.to_string(),
         acknowledged => acknowledged.to_owned(),
     });
@@ -377,7 +375,7 @@ fn facts(status: Status, disk_works: bool, outdated: bool) -> ServerFacts {
         receiver: receiver.filter(|receiver| !receiver.stopped).map(|receiver| Receiver {
             connected: receiver.connected,
             silent_ms: receiver.silent_ms,
-            // A server that waits for room keeps what it has of a transaction.
+            // A server that waits for disk space keeps its partly received transaction.
             receives: receiver.receives && disk_works,
         }),
         acknowledges: receiver.is_some_and(|receiver| receiver.acknowledges),
@@ -392,7 +390,7 @@ fn facts(status: Status, disk_works: bool, outdated: bool) -> ServerFacts {
     }
 }
 
-/// As PostgreSQL counts: 170002 for 17.2, and 80404 for MySQL 8.4.4. What follows the numbers does not matter.
+/// In PostgreSQL's format: 170002 for 17.2, and 80404 for MySQL 8.4.4. Any suffix is ignored.
 fn version_number(text: &str) -> Option<u32> {
     let end = text.find(|letter: char| !letter.is_ascii_digit() && letter != '.').unwrap_or(text.len());
     let parts: Vec<u32> = text[..end].split('.').map_while(|part| part.parse().ok()).collect();
@@ -409,7 +407,7 @@ mod tests {
     use super::version_number;
 
     #[test]
-    fn versions_of_all_engines_are_numbers_as_clients_of_patroni_know_them() {
+    fn versions_of_all_engines_convert_to_patroni_style_numbers() {
         let texts = ["17.2 (Debian 17.2-1.pgdg120+1)", "18beta1", "8.4.4", "11.4.5-MariaDB-ubu2404-log", ""];
         let numbers = [Some(170_002), Some(180_000), Some(80_404), Some(110_405), None];
         assert_eq!(texts.map(version_number), numbers);

@@ -1,6 +1,6 @@
 //! Whether other members can connect to a server at its advertised address. Health probes use 127.0.0.1, and cannot tell.
 //!
-//! Only a failed connection counts. An agent that is silent or too old to probe proves nothing.
+//! Only a failed connection counts. An agent that is unreachable or too old to probe proves nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,20 +18,20 @@ use crate::shared::Shared;
 use crate::tick;
 
 /// Long enough for one lost SYN, which the kernel sends again after a second.
-const CONNECT: Duration = Duration::from_millis(1200);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1200);
 /// Includes the name lookup.
-const ANSWER: Duration = Duration::from_millis(1800);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1800);
 const PERIOD: Duration = Duration::from_secs(10);
-const AFTER_FAILURE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Keeps [`Shared::unreachable`] current.
 pub(crate) async fn watch(shared: Arc<Shared>) {
     let mut failed_before = false;
     loop {
-        tick::rest(if failed_before { AFTER_FAILURE } else { PERIOD }).await;
+        tick::sleep(if failed_before { RETRY_DELAY } else { PERIOD }).await;
         // A server that shuts down closes its port first.
-        let runs = || shared.server_up.load(Relaxed) && !state(&shared).stopped;
-        let problem = if runs() { problem(&shared, shared.me).await.filter(|_| runs()) } else { None };
+        let is_up = || shared.server_up.load(Relaxed) && !state(&shared).stopped;
+        let problem = if is_up() { problem(&shared, shared.me).await.filter(|_| is_up()) } else { None };
         // One failure may be a restart of the server.
         let is_confirmed = std::mem::replace(&mut failed_before, problem.is_some());
         let problem = problem.filter(|_| is_confirmed);
@@ -44,20 +44,21 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
 /// Has the other members probe the server of `member` now.
 pub(crate) async fn problem(shared: &Shared, member: MemberId) -> Option<String> {
     let state = state(shared);
-    let results = join_all(preflight::observers(&state, member).into_iter().map(|observer| ask(shared, observer, member))).await;
+    let results =
+        join_all(preflight::observers(&state, member).into_iter().map(|observer| probe_from(shared, observer, member))).await;
     // If only some replicas cannot reach the primary, the fault is theirs.
-    if state.names(member, state.epoch) && results.contains(&None) {
+    if state.is_primary_in(member, state.epoch) && results.contains(&None) {
         return None;
     }
     results.into_iter().flatten().next()
 }
 
 /// Why `observer` cannot connect to the server of `member`.
-pub(crate) async fn ask(shared: &Shared, observer: MemberId, member: MemberId) -> Option<String> {
+pub(crate) async fn probe_from(shared: &Shared, observer: MemberId, member: MemberId) -> Option<String> {
     if observer == shared.me {
         return probe(shared, member).await;
     }
-    match shared.consensus().call(observer, PeerRequest::ProbeServer(member), ANSWER).await {
+    match shared.consensus().call(observer, PeerRequest::ProbeServer(member), PROBE_TIMEOUT).await {
         Ok(PeerReply::Obstacle(problem)) => problem,
         _ => None,
     }
@@ -70,7 +71,11 @@ pub(crate) async fn probe(shared: &Shared, member: MemberId) -> Option<String> {
     let (host, port) = split_address(advertised).ok()?;
     let (host, _) = host_for_replication(shared, member, host).await;
     let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-    let error = timeout(ANSWER, spawn_blocking(move || regent_sys::port::probe(&address, CONNECT))).await.ok()?.ok()?.err()?;
+    let error = timeout(PROBE_TIMEOUT, spawn_blocking(move || regent_sys::port::probe(&address, CONNECT_TIMEOUT)))
+        .await
+        .ok()?
+        .ok()?
+        .err()?;
     Some(Reason::AddressUnreachable.tag(format!("{} cannot connect to its server at {advertised}: {error}", shared.me)))
 }
 

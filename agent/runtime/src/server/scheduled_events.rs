@@ -23,7 +23,7 @@ pub(crate) async fn record(engine: &dyn DatabaseEngine) {
 impl Prober {
     pub(crate) async fn scheduled_events(self) {
         loop {
-            tick::rest(PERIOD).await;
+            tick::sleep(PERIOD).await;
             if self.shared.serving.load(Ordering::Relaxed) {
                 record(&*self.engine).await;
             }

@@ -2,14 +2,14 @@
 //!
 //! ```text
 //!   replica: [ driver ] ◄── Pass (core) ──► local server
-//!                └── Question ── mTLS ──► [ answers ] ──► the primary's server, other replicas' servers
+//!                └── request ─── mTLS ──► [ responder ] ──► the primary's server, other replicas' servers
 //! ```
 //!
 //! On each member, its own checks and those that it answers are limited to a share of one CPU.
 
-mod answers;
 mod driver;
 mod file;
+mod responder;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
@@ -20,24 +20,22 @@ use regent_core::verify::{Budget, VerifyView};
 use regent_engine::Contents;
 use tokio::sync::Notify;
 
-/// What the tasks of one member share.
+/// State shared by the driver and the responder.
 pub(crate) struct VerifyState {
-    /// Of one processor.
+    /// The share of one CPU.
     percent: f64,
     contents: OnceLock<Arc<dyn Contents>>,
-    /// What others have asked of the local server.
+    /// Limits the load from other members' requests.
     budget: Mutex<Budget>,
-    /// One question at a time reaches the server.
-    asked: tokio::sync::Mutex<()>,
+    /// Only one request at a time reaches the server.
+    query_lock: tokio::sync::Mutex<()>,
     view: RwLock<VerifyView>,
-    /// Somebody wants a pass now.
-    wanted: AtomicBool,
-    /// The data were copied or rewound: nothing is known of them.
-    renewed: AtomicBool,
+    /// An immediate pass was requested.
+    requested: AtomicBool,
+    /// The data were recloned or rewound, so earlier results are invalid.
+    invalidated: AtomicBool,
     wake: Notify,
 }
-
-// === impl VerifyState ===
 
 impl VerifyState {
     pub(crate) fn new(percent: f64) -> Self {
@@ -45,40 +43,39 @@ impl VerifyState {
             percent,
             contents: OnceLock::new(),
             budget: Mutex::new(Budget::new(percent)),
-            asked: tokio::sync::Mutex::default(),
+            query_lock: tokio::sync::Mutex::default(),
             view: RwLock::default(),
-            wanted: AtomicBool::new(false),
-            renewed: AtomicBool::new(false),
+            requested: AtomicBool::new(false),
+            invalidated: AtomicBool::new(false),
             wake: Notify::new(),
         }
     }
 
-    /// How the data stand; `None` where there are none, and on a primary: the others are compared with it.
+    /// The check status. `None` without data, and on a primary, which is the reference.
     pub(crate) fn view(&self, role: Role) -> Option<Box<VerifyView>> {
         self.contents.get().filter(|_| role != Role::Primary)?;
         Some(Box::new(self.view.read().unwrap_or_else(PoisonError::into_inner).clone()))
     }
 
-    /// The data are others than before.
-    pub(crate) fn renewed(&self) {
-        self.renewed.store(true, Ordering::Relaxed);
+    /// Discards earlier results after the data were replaced.
+    pub(crate) fn invalidate(&self) {
+        self.invalidated.store(true, Ordering::Relaxed);
         self.wake.notify_one();
     }
 
-    /// Asks for a pass at once.
-    pub(crate) fn begin(&self) {
-        self.wanted.store(true, Ordering::Relaxed);
+    pub(crate) fn request_pass(&self) {
+        self.requested.store(true, Ordering::Relaxed);
         self.wake.notify_one();
     }
 
-    /// Ends the connection that stands idle: a server that stops waits for it.
+    /// Closes the idle connection, which a stopping server would wait for.
     pub(crate) fn disconnect(&self) {
         if let Some(contents) = self.contents.get() {
             contents.disconnect();
         }
     }
 
-    fn show(&self, view: VerifyView) {
+    fn publish(&self, view: VerifyView) {
         *self.view.write().unwrap_or_else(PoisonError::into_inner) = view;
     }
 }

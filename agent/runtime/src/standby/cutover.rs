@@ -11,82 +11,80 @@ use regent_engine::{EngineError, Fault, Permit};
 use regent_node::external::ExternalPrimary;
 
 use super::permit::EpochPermit;
-use super::{CONFIRM, PROPOSE, Standby};
+use super::{PROPOSE_TIMEOUT, QUORUM_TIMEOUT, Standby};
 use crate::event_loop::Event;
 
-/// It is closed or opened within this. The coordinator waits a little longer.
-const CHANGE: Duration = Duration::from_secs(5);
-/// So long the server there is prepared for it, while people write.
-const PREPARES: Duration = Duration::from_secs(3);
-
-// === impl Standby ===
+/// Also applies to unfencing. The coordinator waits a little longer.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// For preparing the other site's primary for a quick shutdown, while clients still write.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Standby {
-    /// What an agent of its own would answer.
-    pub(crate) async fn obey(&self, order: Order) -> Option<Answer> {
+    /// Replies to the coordinator on behalf of the external primary, which has no agent in this cluster.
+    pub(crate) async fn handle_order(&self, order: Order) -> Option<Answer> {
         match order {
-            Order::Demote { epoch, .. } => self.close(epoch).await,
-            // It is opened by what was agreed on, not by an order.
+            Order::Demote { epoch, .. } => self.demote(epoch).await,
+            // Unfencing follows the committed state, not an order.
             Order::Promote { .. } => Some(Answer::Accepted),
             _ => Some(Answer::Refused { reason: "the source server does not support this command".to_owned() }),
         }
     }
 
-    /// For a take-over. One that was given up for lost, and comes back, is shut in any case.
-    async fn end_writes(&self, permit: &dyn Permit) -> Result<Position, EngineError> {
-        match self.shared.outside.as_ref().and_then(ExternalPrimary::place) {
-            Some(place) if place.closed_by_hand => self.outside()?.closed(CHANGE).await,
-            _ => self.shut(permit).await,
+    /// Honours `closed_by_hand`, which applies only to a cutover. An abandoned primary that returns is always fenced.
+    async fn stop_writes(&self, permit: &dyn Permit) -> Result<Position, EngineError> {
+        match self.shared.external.as_ref().and_then(ExternalPrimary::endpoint) {
+            Some(source) if source.closed_by_hand => self.source()?.closed(FENCE_TIMEOUT).await,
+            _ => self.fence(permit).await,
         }
     }
 
-    pub(super) async fn shut(&self, permit: &dyn Permit) -> Result<Position, EngineError> {
-        let Some((_, site)) = self.known() else { return self.outside()?.close(permit, CHANGE).await };
-        let closed = site.hand_over(&self.cluster_id(), permit).await;
-        closed.map(|to| to.held).map_err(|error| refused("fence the other site", &error))
+    pub(super) async fn fence(&self, permit: &dyn Permit) -> Result<Position, EngineError> {
+        let Some((_, site)) = self.site() else { return self.source()?.close(permit, FENCE_TIMEOUT).await };
+        let handed_over = site.demote(&self.cluster_id(), permit).await;
+        handed_over.map(|to| to.held).map_err(|error| refused("fence the other site", &error))
     }
 
-    pub(super) async fn open(&self, permit: &dyn Permit) -> Result<(), EngineError> {
-        let Some((_, site)) = self.known() else { return self.outside()?.open(permit, CHANGE).await };
-        site.take_back(&self.cluster_id(), permit).await.map_err(|error| refused("unfence the other site", &error))
+    pub(super) async fn unfence(&self, permit: &dyn Permit) -> Result<(), EngineError> {
+        let Some((_, site)) = self.site() else { return self.source()?.open(permit, FENCE_TIMEOUT).await };
+        site.undo_demote(&self.cluster_id(), permit).await.map_err(|error| refused("unfence the other site", &error))
     }
 
-    async fn close(&self, epoch: Epoch) -> Option<Answer> {
-        let mut unsettled = self.changing.lock().await;
-        if *unsettled == self.now(epoch) {
+    async fn demote(&self, epoch: Epoch) -> Option<Answer> {
+        let mut in_doubt = self.fence_lock.lock().await;
+        if *in_doubt == self.with_term(epoch) {
             return None;
         }
         let state = Arc::clone(&self.shared.consensus().state().borrow().state);
-        // If this attempt failed nobody could tell what it had closed from what this cluster gave away.
+        // If this attempt failed, its fence could not be distinguished from this cluster's own pending hand-over.
         if standby::unconfirmed_hand_over(&state).is_some() {
             let reason =
                 "the Raft leader of the other site has not reported a writable primary yet: try again shortly".to_owned();
             return Some(Answer::Refused { reason });
         }
-        if self.known().is_some()
-            && let Ok(outside) = self.outside()
-            && let Err(error) = outside.prepare(PREPARES).await
+        if self.site().is_some()
+            && let Ok(source) = self.source()
+            && let Err(error) = source.prepare(PREPARE_TIMEOUT).await
         {
             tracing::debug!(%error, "The other site may take longer to stop");
         }
         let permit = EpochPermit { shared: &self.shared, epoch };
         tracing::info!(address = self.address(), "Fencing the external primary");
         self.announce(epoch, false).await;
-        match self.end_writes(&permit).await {
+        match self.stop_writes(&permit).await {
             Ok(position) => {
                 tracing::info!(%position, "Fenced the external primary");
-                let (member, reason) = (MemberId::OUTSIDE, "take-over".to_owned());
+                let (member, reason) = (MemberId::SOURCE, "take-over".to_owned());
                 let vacate = Command::Vacate { member, epoch, reason, position: Some(position.clone()) };
-                *unsettled = self.now(epoch);
-                let agreed = self.shared.consensus().propose_local(vacate, PROPOSE).await;
-                if !matches!(agreed, Err(ProposeError::Unknown(_))) {
-                    *unsettled = None;
+                *in_doubt = self.with_term(epoch);
+                let proposed = self.shared.consensus().propose_local(vacate, PROPOSE_TIMEOUT).await;
+                if !matches!(proposed, Err(ProposeError::Unknown(_))) {
+                    *in_doubt = None;
                 }
-                agreed.is_ok_and(|applied| applied.is_done()).then_some(Answer::Vacated { epoch, position: Some(position) })
+                proposed.is_ok_and(|applied| applied.is_done()).then_some(Answer::Vacated { epoch, position: Some(position) })
             }
             Err(error) => {
                 tracing::warn!(%error, "Cannot fence the external primary");
-                if let Err(error) = self.open(&permit).await {
+                if let Err(error) = self.unfence(&permit).await {
                     tracing::error!(%error, "The external primary may still be fenced");
                     return None;
                 }
@@ -96,20 +94,20 @@ impl Standby {
         }
     }
 
-    /// Routers hold new clients meanwhile, rather than have them turned away.
+    /// Lets routers queue new clients while the primary is fenced, so that they are not refused.
     async fn announce(&self, epoch: Epoch, writable: bool) {
         let state = Arc::clone(&self.shared.consensus().state().borrow().state);
-        let announce = self.word(&state, epoch, writable);
+        let announce = self.announcement(&state, epoch, writable);
         for peer in state.members.keys().copied().filter(|peer| *peer != self.shared.me) {
             let (shared, request) = (Arc::clone(&self.shared), PeerRequest::Announce(announce.clone()));
             tokio::spawn(async move {
-                let _lost = shared.consensus().call(peer, request, CONFIRM).await;
+                let _ignored = shared.consensus().call(peer, request, QUORUM_TIMEOUT).await;
             });
         }
         self.shared.send(Event::Announce(announce)).await;
     }
 }
 
-fn refused(doing: &'static str, error: &anyhow::Error) -> EngineError {
-    EngineError::new(doing, Fault::Refused, format!("{error:#}"))
+fn refused(operation: &'static str, error: &anyhow::Error) -> EngineError {
+    EngineError::new(operation, Fault::Refused, format!("{error:#}"))
 }

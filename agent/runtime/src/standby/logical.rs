@@ -9,96 +9,94 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
-pub(crate) use cutover::take_over;
+pub(crate) use cutover::cut_over;
 use migration::Migration;
 use regent_engine::traits::DatabaseEngine;
 use regent_node::config::MoveIn;
-use regent_supervisor::protocol::Ask;
+use regent_supervisor::protocol::Rpc;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::shared::Shared;
 
-/// Between two looks whether this member serves.
-const LOOK: Duration = Duration::from_millis(250);
-/// After a turn that has failed.
-const AGAIN: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_secs(3);
 
-/// Idle unless the settings say `logical`.
+/// Idle unless `move_in.logical` is set.
 #[derive(Default)]
 pub(crate) struct MigrationHandle {
-    /// Held for a turn, and for a take-over.
-    mover: OnceLock<Mutex<Migration>>,
-    /// How far it is, or what is wrong.
-    words: RwLock<Option<String>>,
-    /// Something has happened that the next turn goes on with.
-    due: Notify,
-    /// Whether a take-over waits for the turn to end.
-    is_awaited: watch::Sender<bool>,
+    /// Locked during a round and during a cutover.
+    migration: OnceLock<Mutex<Migration>>,
+    /// The progress or the current problem.
+    message: RwLock<Option<String>>,
+    /// Starts the next round early.
+    wake: Notify,
+    /// Whether a cutover is waiting for the round to end.
+    cutover_pending: watch::Sender<bool>,
 }
 
-/// Files that the settings name may have gone long after the take-over, and no database stands still for that.
-pub(crate) fn keep(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, move_in: &MoveIn) {
-    let place = match move_in.anchors().and_then(|_| move_in.place()) {
-        Ok(place) => place,
-        Err(why) => return shared.moving_in.say(Some(format!("{why}: fix that and restart the agent, or remove `move_in`"))),
+/// A missing file is only a warning: it may be removed long after the cutover, and that must not stop the database.
+pub(crate) fn spawn(shared: &Arc<Shared>, engine: &Arc<dyn DatabaseEngine>, move_in: &MoveIn) {
+    let source = match move_in.trust_anchors().and_then(|_| move_in.endpoint()) {
+        Ok(source) => source,
+        Err(reason) => {
+            return shared.migration.set_message(Some(format!("{reason}: fix that and restart the agent, or remove `move_in`")));
+        }
     };
-    let _first = shared.moving_in.mover.set(Mutex::new(Migration::new(engine, place)));
+    let _first = shared.migration.migration.set(Mutex::new(Migration::new(engine, source)));
     let shared = Arc::clone(shared);
     tokio::spawn(async move {
         loop {
-            until(&shared, true).await;
+            wait_for_serving(&shared, true).await;
             tokio::select! {
-                () = turns(&shared) => {}
-                () = until(&shared, false) => {}
+                () = run_rounds(&shared) => {}
+                () = wait_for_serving(&shared, false) => {}
             }
-            shared.moving_in.say(None);
-            if let Some(mover) = shared.moving_in.mover.get()
-                && std::mem::take(&mut mover.lock().await.is_copying)
+            shared.migration.set_message(None);
+            if let Some(migration) = shared.migration.migration.get()
+                && std::mem::take(&mut migration.lock().await.is_copying)
             {
-                // Its tool would keep the supervisor from all that the member needs now.
-                let _ended = shared.host().ask(Ask::CancelJob, AGAIN).await;
+                // The copy job would block all other supervisor jobs that the member needs now.
+                let _ended = shared.host().ask(Rpc::CancelJob, RETRY_DELAY).await;
             }
         }
     });
 }
 
-async fn until(shared: &Shared, serves: bool) {
-    while shared.serving.load(Relaxed) != serves {
-        sleep(LOOK).await;
+async fn wait_for_serving(shared: &Shared, expected: bool) {
+    while shared.serving.load(Relaxed) != expected {
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn turns(shared: &Shared) {
-    let Some(mover) = shared.moving_in.mover.get() else { return };
-    mover.lock().await.reset_after_promotion();
+async fn run_rounds(shared: &Shared) {
+    let Some(migration) = shared.migration.migration.get() else { return };
+    migration.lock().await.reset_after_promotion();
     loop {
-        let turned = mover.lock().await.turn(shared).await;
-        let pause = turned.unwrap_or_else(|error| {
-            let words = Some(format!("online migration: {error}"));
-            if shared.moving_in.warning() != words {
+        let result = migration.lock().await.run_round(shared).await;
+        let pause = result.unwrap_or_else(|error| {
+            let message = Some(format!("online migration: {error}"));
+            if shared.migration.warning() != message {
                 tracing::warn!(%error, "The online migration is stalled");
             }
-            shared.moving_in.say(words);
-            AGAIN
+            shared.migration.set_message(message);
+            RETRY_DELAY
         });
-        let _or_due = timeout(pause, shared.moving_in.due.notified()).await;
+        let _woken = timeout(pause, shared.migration.wake.notified()).await;
     }
 }
 
-// === impl MigrationHandle ===
-
 impl MigrationHandle {
-    /// Whether this cluster moves in so, or did.
-    pub(crate) fn is_wanted(&self) -> bool {
-        self.mover.get().is_some()
+    /// Whether a logical migration is configured, even if it has finished.
+    pub(crate) fn is_configured(&self) -> bool {
+        self.migration.get().is_some()
     }
 
     pub(crate) fn warning(&self) -> Option<String> {
-        self.words.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.message.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn say(&self, words: Option<String>) {
-        *self.words.write().unwrap_or_else(PoisonError::into_inner) = words;
+    fn set_message(&self, message: Option<String>) {
+        *self.message.write().unwrap_or_else(PoisonError::into_inner) = message;
     }
 }

@@ -7,27 +7,27 @@ use regent_core::state::Command;
 use regent_core::{Epoch, MemberId};
 use regent_engine::Permit;
 
-use super::{CONFIRM, PROPOSE};
+use super::{PROPOSE_TIMEOUT, QUORUM_TIMEOUT};
 use crate::shared::Shared;
 
-/// The right to change it in one epoch.
+/// Permits fencing and unfencing while the external server is the primary of `epoch`.
 pub(super) struct EpochPermit<'a> {
     pub(super) shared: &'a Shared,
     pub(super) epoch: Epoch,
 }
 
-/// The right to close what was given up for lost, and came back: the primary's, in its epoch.
+/// Permits this cluster's primary, during its epoch, to fence an abandoned external primary that has returned.
 pub(super) struct PrimaryPermit<'a>(pub(super) &'a Shared, pub(super) Epoch);
 
 #[async_trait]
 impl Permit for EpochPermit<'_> {
     async fn holds(&self) -> bool {
         let consensus = self.shared.consensus();
-        if consensus.read_index(CONFIRM).await.is_err() {
+        if consensus.read_index(QUORUM_TIMEOUT).await.is_err() {
             return false;
         }
         let state = Arc::clone(&consensus.state().borrow().state);
-        state.names(MemberId::OUTSIDE, self.epoch)
+        state.is_primary_in(MemberId::SOURCE, self.epoch)
     }
 }
 
@@ -35,9 +35,9 @@ impl Permit for EpochPermit<'_> {
 impl Permit for PrimaryPermit<'_> {
     async fn holds(&self) -> bool {
         let consensus = self.0.consensus();
-        // It serves already, so this changes nothing; and it is agreed on only while this member is the primary.
-        let serves = Command::Serving { member: self.0.me, epoch: self.1, phases_ms: Default::default() };
-        let agreed = consensus.propose(serves, PROPOSE).await;
-        agreed.is_ok_and(|applied| applied.is_done()) && consensus.state().borrow().state.gave_up_outside()
+        // A no-op, because this member already serves. It succeeds only while this member is the primary.
+        let command = Command::Serving { member: self.0.me, epoch: self.1, phases_ms: Default::default() };
+        let proposed = consensus.propose(command, PROPOSE_TIMEOUT).await;
+        proposed.is_ok_and(|applied| applied.is_done()) && consensus.state().borrow().state.is_source_lost()
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use regent_core::line::Kin;
+use regent_core::lineage::LineageRelation;
 use regent_core::message::{Report, Role, ServerStatus};
 use regent_core::state::{Command, Phase};
 use regent_core::view::{ClusterView, MemberView};
@@ -15,53 +15,50 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
 use super::permit::EpochPermit;
-use super::{LOOK, PROPOSE, SourceSetup, Standby};
+use super::{PROBE_TIMEOUT, PROPOSE_TIMEOUT, SourceSetup, Standby};
 
-/// Where anything listens, a connection is there within this.
-const LISTENS: Duration = Duration::from_secs(1);
-/// What kept the members out is asked for again after this.
-const EXAMINE_AGAIN: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Delay before another attempt to grant the members access.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// The accounts by which members copy may never have been made there, and cannot be while it is closed.
-const TOO_EARLY: &str = "it was fenced before a member had cloned it: unfence it until all members replicate";
+/// The accounts for cloning may not exist on the source yet, and cannot be created while it is fenced.
+const FENCED_TOO_EARLY: &str = "it was fenced before a member had cloned it: unfence it until all members replicate";
 
-/// Whether a member has a copy, as far as the leader has heard. One whose server starts has.
-fn is_followed(view: &ClusterView) -> bool {
+/// Whether a member has cloned the source, as far as the leader knows. A starting server counts.
+fn is_cloned(view: &ClusterView) -> bool {
     let has_data = |member: &MemberView| member.position.is_some() || member.server == ServerStatus::Starting;
-    view.members.iter().any(|member| !member.id.is_outside() && has_data(member))
+    view.members.iter().any(|member| !member.id.is_source() && has_data(member))
 }
 
-/// A number that members of both sites have. MariaDB's receiver drops what bears its own, and its position passes over that.
-fn shared_id(state: &ClusterState, there: &ClusterView) -> Option<MemberId> {
-    let is_there = |id: MemberId| there.members.iter().any(|other| other.id == id && other.role != Role::Witness);
-    let mut ours = state.databases().map(|(id, _)| id).filter(|_| there.engine == Some(EngineKind::Mariadb));
-    ours.find(|id| is_there(*id))
+/// A member ID that both sites use. A MariaDB replica skips events with its own server ID, yet advances its position.
+fn duplicate_id(state: &ClusterState, remote: &ClusterView) -> Option<MemberId> {
+    let is_remote = |id: MemberId| remote.members.iter().any(|other| other.id == id && other.role != Role::Witness);
+    let mut local_ids = state.databases().map(|(id, _)| id).filter(|_| remote.engine == Some(EngineKind::Mariadb));
+    local_ids.find(|id| is_remote(*id))
 }
-
-// === impl Standby ===
 
 impl Standby {
-    /// One look, and what follows from it.
-    pub(super) async fn report(&self, state: &ClusterState, turn: &mut SourceSetup) -> Report {
+    /// Polls the external primary once, and unfences it or grants access if needed.
+    pub(super) async fn report(&self, state: &ClusterState, setup: &mut SourceSetup) -> Report {
         let mut report =
             Report { role: Role::Primary, epoch: state.epoch, wall_ms: regent_node::clock::wall_ms(), ..Report::default() };
-        if let Some((_, site)) = self.known() {
-            match site.look().await {
+        if let Some((_, site)) = self.site() {
+            match site.poll().await {
                 Ok(view) => {
-                    // What it has given this cluster may still be wanted.
-                    let given = standby::unconfirmed_hand_over(state).is_some();
-                    let closed = standby::stopped_for(&view, &self.cluster_id()).is_some();
-                    self.keep_open(state, closed && !given).await;
-                    let serves = Site::serving(&view).is_some();
-                    if given && serves && site.is_sure() {
+                    // During an unconfirmed hand-over, the other site's fence may still be needed.
+                    let is_handing_over = standby::unconfirmed_hand_over(state).is_some();
+                    let is_fenced = standby::stopped_for(&view, &self.cluster_id()).is_some();
+                    self.ensure_unfenced(state, is_fenced && !is_handing_over).await;
+                    let is_serving = Site::primary_in(&view).is_some();
+                    if is_handing_over && is_serving && site.is_from_leader() {
                         self.settle(state.epoch).await;
                     }
-                    if !serves {
+                    if !is_serving {
                         report.server = ServerStatus::Unhealthy;
                         report.trouble = format!("the other site has no writable primary: {}", view.status);
                         return report;
                     }
-                    if let Some(id) = shared_id(state, &view) {
+                    if let Some(id) = duplicate_id(state, &view) {
                         report.server = ServerStatus::Unhealthy;
                         report.trouble = format!(
                             "both sites have a member {id}, so the local one misses the other's writes: bootstrap this site \
@@ -71,127 +68,132 @@ impl Standby {
                     }
                 }
                 Err(error) => {
-                    report.server = if site.listens().await { ServerStatus::Unhealthy } else { ServerStatus::Stopped };
+                    report.server = if site.is_reachable().await { ServerStatus::Unhealthy } else { ServerStatus::Stopped };
                     report.trouble = error.to_string();
                     return report;
                 }
             }
         }
-        let looked = match self.outside() {
-            Ok(outside) => outside.look(LOOK).await,
+        let polled = match self.source() {
+            Ok(source) => source.look(PROBE_TIMEOUT).await,
             Err(error) => Err(error),
         };
-        let look = match looked {
-            Ok(look) => look,
+        let status = match polled {
+            Ok(status) => status,
             Err(error) => {
-                // It may be verified by something else by now.
-                self.forget();
-                // Only what is gone may be given up for lost. The agents of another site have just said that it serves.
-                let is_there = self.known().is_some() || self.listens().await;
-                report.server = if is_there { ServerStatus::Unhealthy } else { ServerStatus::Stopped };
+                // Drops the cached client, because the server's TLS trust anchors may have changed.
+                self.disconnect();
+                // Only a stopped server may be abandoned. For another site, its agents have just reported that it serves.
+                let is_up = self.site().is_some() || self.is_listening().await;
+                report.server = if is_up { ServerStatus::Unhealthy } else { ServerStatus::Stopped };
                 report.trouble = error.to_string();
                 return report;
             }
         };
-        if self.known().is_none() {
-            self.keep_open(state, look.closed).await;
+        if self.site().is_none() {
+            self.ensure_unfenced(state, status.closed).await;
         }
-        // While it is closed, by whomever, it would be refused for that, and it was examined before.
-        let by_people = !look.closed && !look.writable && look.trouble.is_empty();
-        let is_shut = look.closed || by_people;
-        if !is_shut && let Err(trouble) = self.let_members_in(state, turn).await {
+        // A fenced server would fail the checks for being read-only, and it was checked before.
+        let fenced_manually = !status.closed && !status.writable && status.trouble.is_empty();
+        let is_read_only = status.closed || fenced_manually;
+        if !is_read_only && let Err(problem) = self.grant_access(state, setup).await {
             report.server = ServerStatus::Unhealthy;
-            report.trouble = trouble;
+            report.trouble = problem;
             return report;
         }
-        report.server = if look.trouble.is_empty() { ServerStatus::Running } else { ServerStatus::Unhealthy };
-        // It can be followed, and people have to close it before a take-over.
-        report.trouble = if look.trouble.is_empty() { look.to_do } else { look.trouble };
-        if by_people && !is_followed(&self.shared.snapshot.read().unwrap_or_else(PoisonError::into_inner).1) {
-            TOO_EARLY.clone_into(&mut report.trouble);
+        report.server = if status.trouble.is_empty() { ServerStatus::Running } else { ServerStatus::Unhealthy };
+        // `to_do` does not prevent replication. It says what the operator must do before a cutover.
+        report.trouble = if status.trouble.is_empty() { status.to_do } else { status.trouble };
+        if fenced_manually && !is_cloned(&self.shared.snapshot.read().unwrap_or_else(PoisonError::into_inner).1) {
+            FENCED_TOO_EARLY.clone_into(&mut report.trouble);
         }
-        report.position = Some(look.position);
-        (report.system_id, report.version) = (look.system_id, look.version);
+        report.position = Some(status.position);
+        (report.system_id, report.version) = (status.system_id, status.version);
         report
     }
 
-    /// Whether anything is there, be it well or not.
-    async fn listens(&self) -> bool {
-        let connected = timeout(LISTENS, TcpStream::connect(self.address())).await;
+    /// Whether the port accepts connections, even if the server is unhealthy.
+    async fn is_listening(&self) -> bool {
+        let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(self.address())).await;
         connected.is_ok_and(|connected| connected.is_ok())
     }
 
-    /// Nothing is made there before everything was asked.
-    async fn let_members_in(&self, state: &ClusterState, turn: &mut SourceSetup) -> Result<(), String> {
+    /// Creates nothing on the source until all checks have passed.
+    async fn grant_access(&self, state: &ClusterState, setup: &mut SourceSetup) -> Result<(), String> {
         let members: BTreeSet<MemberId> = state.databases().map(|(id, _)| id).collect();
-        let now = self.known().and_then(|(known, _)| known.line_there(state));
-        if turn.into.as_ref().zip(now.as_ref()).is_some_and(|(into, now)| into.kin(now) != Kin::Near) {
-            turn.admitted.clear();
+        let lineage = self.site().and_then(|(external, _)| external.remote_lineage(state));
+        if setup
+            .lineage
+            .as_ref()
+            .zip(lineage.as_ref())
+            .is_some_and(|(old, lineage)| old.relation_to(lineage) != LineageRelation::Near)
+        {
+            setup.admitted.clear();
         }
-        if now.is_some() {
-            turn.into = now;
+        if lineage.is_some() {
+            setup.lineage = lineage;
         }
-        if turn.admitted == members {
+        if setup.admitted == members {
             return Ok(());
         }
-        if let Some((at, why)) = turn.refused.as_ref().filter(|(at, _)| at.elapsed() < EXAMINE_AGAIN) {
+        if let Some((at, reason)) = setup.refused.as_ref().filter(|(at, _)| at.elapsed() < RETRY_DELAY) {
             tracing::trace!(?at, "Cannot query the source server; retrying shortly");
-            return Err(why.clone());
+            return Err(reason.clone());
         }
-        let list: Vec<MemberId> = members.iter().copied().collect();
+        let ids: Vec<MemberId> = members.iter().copied().collect();
         let admitted = async {
-            let outside = self.outside().map_err(|error| error.to_string())?;
-            let examined = outside.examine(&list).await.map_err(|error| error.to_string())?;
+            let source = self.source().map_err(|error| error.to_string())?;
+            let examined = source.examine(&ids).await.map_err(|error| error.to_string())?;
             let refusals: Vec<String> =
                 examined.findings.iter().filter(|finding| finding.refuses).map(Finding::to_string).collect();
-            // Members that have its data already follow another site whatever people have made there since.
-            let follows = self.known().is_some_and(|(known, _)| known.line().is_some());
-            if follows && !refusals.is_empty() {
+            // Members that already have the other site's data keep replicating, whatever users have created there since.
+            let has_data = self.site().is_some_and(|(external, _)| external.lineage().is_some());
+            if has_data && !refusals.is_empty() {
                 tracing::warn!(refusals = refusals.join(". "), "No member would be able to clone from the other site");
             } else if !refusals.is_empty() {
                 return Err(refusals.join(". "));
             }
-            outside.admit(&list).await.map_err(|error| error.to_string())
+            source.admit(&ids).await.map_err(|error| error.to_string())
         };
         match admitted.await {
             Ok(()) => {
                 tracing::info!(address = self.address(), "Granted the members access to the external primary");
-                (turn.admitted, turn.refused) = (members, None);
+                (setup.admitted, setup.refused) = (members, None);
                 Ok(())
             }
-            Err(why) => {
-                tracing::warn!(address = self.address(), why, "The source server does not accept connections from members");
-                turn.refused = Some((Instant::now(), why.clone()));
-                Err(why)
+            Err(reason) => {
+                tracing::warn!(address = self.address(), reason, "The source server does not accept connections from members");
+                setup.refused = Some((Instant::now(), reason.clone()));
+                Err(reason)
             }
         }
     }
 
-    /// A take-over that was given up, or whose leader died before it was agreed on, left it closed.
-    async fn keep_open(&self, state: &ClusterState, closed: bool) {
+    /// Removes the fence left by a cutover that was aborted, or whose leader died before committing it.
+    async fn ensure_unfenced(&self, state: &ClusterState, is_fenced: bool) {
         let Some(primary) = state.primary.as_ref().filter(|primary| !matches!(primary.phase, Phase::Vacated { .. })) else {
             return;
         };
-        let Ok(unsettled) = self.changing.try_lock() else { return };
-        // Its end may be agreed on yet. The coordinator gives back in a new epoch.
-        if *unsettled == self.now(primary.epoch) {
+        let Ok(in_doubt) = self.fence_lock.try_lock() else { return };
+        // The end of this epoch may still be committed. The coordinator rolls back in a new epoch.
+        if *in_doubt == self.with_term(primary.epoch) {
             return;
         }
-        // A take-over may have gone on since the look.
-        if !self.shared.consensus().state().borrow().state.names(MemberId::OUTSIDE, primary.epoch) {
+        // A cutover may have progressed since the poll.
+        if !self.shared.consensus().state().borrow().state.is_primary_in(MemberId::SOURCE, primary.epoch) {
             return;
         }
-        if closed {
+        if is_fenced {
             let permit = EpochPermit { shared: &self.shared, epoch: primary.epoch };
-            if let Err(error) = self.open(&permit).await {
+            if let Err(error) = self.unfence(&permit).await {
                 tracing::error!(%error, "The external primary is fenced but should accept writes");
                 return;
             }
             tracing::warn!(address = self.address(), "The external primary accepts writes again");
         }
         if primary.phase == Phase::Appointed {
-            let serving = Command::Serving { member: MemberId::OUTSIDE, epoch: primary.epoch, phases_ms: Default::default() };
-            let _seen_in_the_state = self.shared.consensus().propose_local(serving, PROPOSE).await;
+            let serving = Command::Serving { member: MemberId::SOURCE, epoch: primary.epoch, phases_ms: Default::default() };
+            let _checked_next_poll = self.shared.consensus().propose_local(serving, PROPOSE_TIMEOUT).await;
         }
     }
 }
@@ -201,20 +203,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_outside_is_followed_once_a_member_has_a_copy() {
+    fn source_counts_as_cloned_once_a_member_has_data() {
         let member = |id: u64, position: Option<&str>, server| MemberView {
             id: MemberId(id),
             position: position.map(str::to_owned),
             server,
             ..MemberView::default()
         };
-        let outside = member(MemberId::OUTSIDE.0, Some("0-1-7"), ServerStatus::Running);
-        let view = |copied| ClusterView {
-            members: vec![outside.clone(), member(1, None, ServerStatus::Recloning), copied],
+        let source = member(MemberId::SOURCE.0, Some("0-1-7"), ServerStatus::Running);
+        let view = |second| ClusterView {
+            members: vec![source.clone(), member(1, None, ServerStatus::Recloning), second],
             ..ClusterView::default()
         };
-        assert!(!is_followed(&view(member(2, None, ServerStatus::Stopped))));
-        assert!(is_followed(&view(member(2, Some("0-1-7"), ServerStatus::Running))));
-        assert!(is_followed(&view(member(2, None, ServerStatus::Starting))), "its server restarts");
+        assert!(!is_cloned(&view(member(2, None, ServerStatus::Stopped))));
+        assert!(is_cloned(&view(member(2, Some("0-1-7"), ServerStatus::Running))));
+        assert!(is_cloned(&view(member(2, None, ServerStatus::Starting))), "its server restarts");
     }
 }

@@ -14,39 +14,37 @@ use rustix::process::{Pid, PidfdFlags};
 
 use crate::proc_fs;
 
-/// `PIDFD_THREAD` of `pidfd_open(2)`, Linux 6.9: the number is that of a thread.
+/// `PIDFD_THREAD` of `pidfd_open(2)`, Linux 6.9: the id refers to a thread.
 const THREAD: PidfdFlags = PidfdFlags::from_bits_retain(0o200);
 /// `PF_EXITING` among the flags in `/proc/PID/stat`.
 const EXITING: u64 = 0x4;
 /// SIGKILL in the signal masks of `/proc/PID/status`.
 const KILL_PENDING: u64 = 1 << 8;
 
-/// Two threads of the server, watched.
+/// The pidfds of two of the server's threads.
 #[derive(Debug)]
 pub(super) struct Canary(pub(super) [OwnedFd; 2]);
 
-// === impl Canary ===
-
 impl Canary {
-    /// The oldest threads beside the first. `None` where there are none (PostgreSQL, whose end is told at once), on a kernel before
-    /// 6.9, and where `/proc` is not ours.
+    /// Watches the two oldest threads after the main one. `None` if there are none (PostgreSQL, whose exit is reported at once),
+    /// before Linux 6.9, or if `/proc` belongs to another PID namespace.
     pub(super) fn of(process: Pid) -> Option<Self> {
-        if !proc_fs::is_ours() {
+        if !proc_fs::is_own_namespace() {
             return None;
         }
         let threads = fs::read_dir(proc_fs::path(process, "task")).ok()?;
-        let numbers = threads.filter_map(|thread| thread.ok()?.file_name().to_str()?.parse::<i32>().ok());
-        let mut others: Vec<i32> = numbers.filter(|number| *number != process.as_raw_nonzero().get()).collect();
+        let tids = threads.filter_map(|thread| thread.ok()?.file_name().to_str()?.parse::<i32>().ok());
+        let mut others: Vec<i32> = tids.filter(|tid| *tid != process.as_raw_nonzero().get()).collect();
         others.sort_unstable();
-        Self::on(*others.first()?, *others.get(1)?)
+        Self::on_threads(*others.first()?, *others.get(1)?)
     }
 
-    fn on(one: i32, other: i32) -> Option<Self> {
+    fn on_threads(one: i32, other: i32) -> Option<Self> {
         let watch = |thread: i32| rustix::process::pidfd_open(Pid::from_raw(thread)?, THREAD).ok();
         Some(Self([watch(one)?, watch(other)?]))
     }
 
-    /// Whether one of them has ended.
+    /// Whether either thread has exited.
     pub(super) fn is_dead(&self) -> bool {
         let [one, other] = &self.0;
         let mut fds = [PollFd::new(one, PollFlags::IN), PollFd::new(other, PollFlags::IN)];
@@ -55,15 +53,15 @@ impl Canary {
     }
 }
 
-/// Whether the process can do nothing any more but end. For an instant it shows neither sign, between taking the signal and
-/// acting on it: so it is looked at again.
+/// Whether the process is certain to exit. Between dequeuing SIGKILL and acting on it, it shows neither sign, so the exit state
+/// is checked twice.
 pub(super) fn is_dying(process: Pid) -> bool {
-    has_ended(process) || is_kill_pending(process) || has_ended(process)
+    is_exiting(process) || is_kill_pending(process) || is_exiting(process)
 }
 
-fn has_ended(process: Pid) -> bool {
+fn is_exiting(process: Pid) -> bool {
     let stat = fs::read_to_string(proc_fs::path(process, "stat")).unwrap_or_default();
-    // State, then five numbers, then the flags; what precedes them may hold blanks and brackets.
+    // The state, five numbers, then the flags. The command name before them may contain spaces and parentheses.
     let mut fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_ascii_whitespace();
     let ended = fields.next().is_none_or(|state| matches!(state, "Z" | "X"));
     let flags = fields.nth(5).and_then(|flags| flags.parse::<u64>().ok()).unwrap_or(0);
@@ -83,10 +81,10 @@ mod tests {
 
     use super::*;
 
-    fn until(what: impl Fn() -> bool) -> bool {
+    fn eventually(condition: impl Fn() -> bool) -> bool {
         let end = Instant::now() + Duration::from_secs(5);
         while Instant::now() < end {
-            if what() {
+            if condition() {
                 return true;
             }
             std::thread::yield_now();
@@ -95,25 +93,25 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_that_ends_alone_does_not_make_its_process_a_dying_one() {
-        let (mine, told) = std::sync::mpsc::channel();
+    fn exit_of_a_single_thread_does_not_count_as_a_dying_process() {
+        let (sender, tids) = std::sync::mpsc::channel();
         let sleeper = |gate: std::sync::mpsc::Receiver<()>| {
-            let mine = mine.clone();
+            let sender = sender.clone();
             std::thread::spawn(move || {
-                mine.send(rustix::thread::gettid().as_raw_nonzero().get()).unwrap();
+                sender.send(rustix::thread::gettid().as_raw_nonzero().get()).unwrap();
                 let _opened = gate.recv();
             })
         };
-        let ((keep, stays), (go, waits)) = (std::sync::mpsc::channel(), std::sync::mpsc::channel());
-        let (staying, leaving) = (sleeper(stays), sleeper(waits));
-        let Some(canary) = Canary::on(told.recv().unwrap(), told.recv().unwrap()) else {
+        let ((keep, keep_gate), (go, go_gate)) = (std::sync::mpsc::channel(), std::sync::mpsc::channel());
+        let (staying, leaving) = (sleeper(keep_gate), sleeper(go_gate));
+        let Some(canary) = Canary::on_threads(tids.recv().unwrap(), tids.recv().unwrap()) else {
             regent_testkit::skip("this kernel cannot watch a thread (Linux 6.9 can)");
             return;
         };
         assert!(!canary.is_dead());
         drop(go);
         leaving.join().unwrap();
-        assert!(until(|| canary.is_dead()));
+        assert!(eventually(|| canary.is_dead()));
         assert!(!is_dying(rustix::process::getpid()));
         drop(keep);
         staying.join().unwrap();
@@ -126,7 +124,7 @@ mod tests {
         assert!(Canary::of(process).is_none(), "it has one thread");
         assert!(!is_dying(process));
         child.kill().unwrap();
-        assert!(until(|| is_dying(process)));
+        assert!(eventually(|| is_dying(process)));
         child.wait().unwrap();
     }
 }

@@ -1,4 +1,4 @@
-//! The server's process: how it starts, how its end is noticed, and when its tree counts as empty.
+//! Starts the server process, detects its exit, and decides when its process tree is empty.
 
 use std::io::{PipeReader, Read};
 use std::os::fd::OwnedFd;
@@ -12,18 +12,18 @@ use super::Daemon;
 use super::canary::{self, Canary};
 use crate::error::Error;
 use crate::launch::{self, Spec};
-use crate::protocol::{Done, Event, Exited, Start};
+use crate::protocol::{Event, Exited, RpcReply, Start};
 use crate::tail::Tail;
 use crate::tree::Reaped;
-use crate::{leftover, older};
+use crate::{leftover, old_binaries};
 
-/// What is kept of the server's output.
+/// Bytes of the server's output to retain.
 const TAIL_MAX: usize = 2 << 10;
 
-/// Bytes of output taken in one turn of the loop.
-const TURN_MAX: usize = 64 << 10;
+/// Bytes of output to read per loop iteration.
+const READ_MAX: usize = 64 << 10;
 
-/// Looks for a thread to watch, in one run.
+/// Attempts per server run to find threads to watch.
 const CANARY_TRIES: u32 = 10;
 
 /// A running server, or one whose tree is not empty yet.
@@ -36,26 +36,25 @@ pub(super) struct Server {
     pub(super) tail: Tail,
     pub(super) canary: Option<Canary>,
     canary_tries: u32,
-    /// How the first process ended.
-    pub(super) end: Option<WaitStatus>,
+    /// The exit status of the main process.
+    pub(super) exit: Option<WaitStatus>,
+    /// Killed by the dead-man's switch.
     by_switch: bool,
-    /// The agent knows that it is dying.
-    told: bool,
+    dying_sent: bool,
     /// Kill now.
     pub(super) kill: bool,
-    /// Kill then.
     pub(super) kill_at: Option<Instant>,
 }
 
-/// A process that was started, its output and error in one pipe.
+/// A spawned process, with stdout and stderr in one pipe.
 #[derive(Debug)]
-pub(super) struct Started {
+pub(super) struct Spawned {
     pub(super) pid: Pid,
     pub(super) output: PipeReader,
 }
 
-/// Variables by which clients of the databases are led.
-const CLIENTS: [&str; 18] = [
+/// Environment variables that configure database clients.
+const CLIENT_VARS: [&str; 18] = [
     "MARIADB_HOST",
     "MYSQL_HOST",
     "MYSQL_PWD",
@@ -76,23 +75,24 @@ const CLIENTS: [&str; 18] = [
     "PGUSER",
 ];
 
-// === impl Server ===
-
 impl Server {
-    pub(super) fn next_limit(&self, now: Instant, pass: Duration) -> Option<Duration> {
-        if self.kill || self.end.is_some() { Some(pass) } else { self.kill_at.map(|at| at.saturating_duration_since(now)) }
+    pub(super) fn next_timeout(&self, now: Instant, kill_interval: Duration) -> Option<Duration> {
+        if self.kill || self.exit.is_some() {
+            Some(kill_interval)
+        } else {
+            self.kill_at.map(|at| at.saturating_duration_since(now))
+        }
     }
 }
 
-// === impl Daemon ===
-
 impl Daemon {
     /// Starts the server; its files are in place.
-    pub(super) fn start_server(&mut self, start: &Start) -> Result<Done, Error> {
+    pub(super) fn start_server(&mut self, start: &Start) -> Result<RpcReply, Error> {
         let [program, first @ ..] = self.setup.options.command.as_slice() else {
             return Err(Error::Options("no program".to_owned()));
         };
-        let program = older::programs(&self.setup.options).map_or_else(|| PathBuf::from(program), |older| older.join("postgres"));
+        let program =
+            old_binaries::bin_dir(&self.setup.options).map_or_else(|| PathBuf::from(program), |older| older.join("postgres"));
         let data_dir = &self.setup.options.data_dir;
         let cwd = if data_dir.is_dir() { data_dir.as_path() } else { self.setup.options.parent() };
         let spec = Spec {
@@ -103,7 +103,7 @@ impl Daemon {
         };
         let started = self.launch(&spec, &start.env)?;
         self.switch.set_group(Some(started.pid));
-        // It cannot be reaped before we do it: the number is still its own.
+        // The child is not reaped yet, so its pid cannot have been reused.
         let pidfd = rustix::process::pidfd_open(started.pid, PidfdFlags::empty()).map_err(Error::system("watch the server"));
         let pidfd = pidfd.inspect_err(|_| {
             self.switch.kill_pass();
@@ -117,14 +117,14 @@ impl Daemon {
             tail: Tail::new(TAIL_MAX),
             canary: None,
             canary_tries: 0,
-            end: None,
+            exit: None,
             by_switch: false,
-            told: false,
+            dying_sent: false,
             kill: false,
             kill_at: None,
         });
-        self.log.say(&format!("started run {} of {}", self.runs, program.display()));
-        Ok(Done::Started { run: self.runs, pid: started.pid.as_raw_nonzero().get().unsigned_abs() })
+        self.log.info(&format!("started run {} of {}", self.runs, program.display()));
+        Ok(RpcReply::Started { run: self.runs, pid: started.pid.as_raw_nonzero().get().unsigned_abs() })
     }
 
     /// The common part of all launches.
@@ -143,58 +143,59 @@ impl Daemon {
         }
     }
 
-    /// Starts a process of the tree. Only the main thread does: its death is what kills the child.
-    pub(super) fn launch(&self, spec: &Spec, env: &[(String, String)]) -> Result<Started, Error> {
+    /// Spawns a child. Only the main thread may call this, because the parent-death signal is tied to the spawning thread.
+    pub(super) fn launch(&self, spec: &Spec, env: &[(String, String)]) -> Result<Spawned, Error> {
         let text = serde_json::to_string(spec).map_err(|error| Error::Refused(format!("describe the program: {error}")))?;
         let (output, writer) = std::io::pipe().map_err(Error::system("create a pipe"))?;
         rustix::io::ioctl_fionbio(&output, true).map_err(Error::system("make a pipe non-blocking"))?;
         let copy = writer.try_clone().map_err(Error::system("copy a descriptor"))?;
         let mut command = Command::new("/proc/self/exe");
-        command.arg(launch::COMMAND).arg(text).env(leftover::MARK, leftover::mark(&self.setup.options));
-        // They are the pod's for its own clients, and would lead ours elsewhere, or give them a wrong password.
-        for name in CLIENTS {
+        command.arg(launch::COMMAND).arg(text).env(leftover::MARKER_VAR, leftover::marker(&self.setup.options));
+        // The pod sets these for its own clients. They would give the tools a wrong host or password.
+        for name in CLIENT_VARS {
             command.env_remove(name);
         }
-        command.envs(env.iter().map(|(name, value)| (launch::variable(name), value)));
+        command.envs(env.iter().map(|(name, value)| (launch::env_name(name), value)));
         command.stdin(Stdio::null()).stdout(copy).stderr(writer);
         let child = command.spawn().map_err(Error::system("start a process"))?;
-        Ok(Started { pid: Pid::from_child(&child), output })
+        Ok(Spawned { pid: Pid::from_child(&child), output })
     }
 
-    /// A server with a lease is watched closely: each millisecond of its death is one without a primary.
-    pub(super) fn keep_canary(&mut self) {
-        let Some(server) = self.server.as_mut().filter(|server| server.end.is_none() && server.canary.is_none()) else { return };
+    /// Enables early crash detection for a server with a lease, because each millisecond of its exit is downtime.
+    pub(super) fn ensure_canary(&mut self) {
+        let Some(server) = self.server.as_mut().filter(|server| server.exit.is_none() && server.canary.is_none()) else { return };
         if server.canary_tries < CANARY_TRIES {
             server.canary_tries += 1;
             server.canary = Canary::of(server.pid);
         }
     }
 
-    /// Tells that the server is dying, once.
+    /// Reports once that the server is dying.
     pub(super) fn watch_canary(&mut self) {
-        let Some(server) = self.server.as_mut().filter(|server| server.end.is_none()) else { return };
+        let Some(server) = self.server.as_mut().filter(|server| server.exit.is_none()) else { return };
         if server.canary.take_if(|canary| canary.is_dead()).is_none() || !canary::is_dying(server.pid) {
             return;
         }
         server.canary_tries = CANARY_TRIES;
-        self.tell_dying();
+        self.report_dying();
     }
 
-    /// The first process has ended, and others are still being killed: PostgreSQL's, which give back its shared memory.
-    fn tell_of_end(&mut self) {
-        if self.server.as_ref().is_some_and(|server| server.end.is_some()) {
-            self.tell_dying();
+    /// Reports a server whose main process has exited while others are still being killed. PostgreSQL's take time to release its
+    /// shared memory.
+    fn report_main_exit(&mut self) {
+        if self.server.as_ref().is_some_and(|server| server.exit.is_some()) {
+            self.report_dying();
         }
     }
 
-    fn tell_dying(&mut self) {
-        let Some(server) = self.server.as_mut().filter(|server| !server.told) else { return };
-        server.told = true;
+    fn report_dying(&mut self) {
+        let Some(server) = self.server.as_mut().filter(|server| !server.dying_sent) else { return };
+        server.dying_sent = true;
         let run = server.run;
-        self.tell(&Event::Dying { run });
+        self.notify(&Event::Dying { run });
     }
 
-    /// SIGKILL for everything, now and until it is gone.
+    /// Sends SIGKILL to all processes, and keeps doing so until they are gone.
     pub(super) fn kill_all(&mut self) {
         if let Some(server) = &mut self.server {
             server.kill = true;
@@ -202,63 +203,62 @@ impl Daemon {
         if let Some(job) = &mut self.job {
             job.cancel();
         }
-        if !self.is_quiet() {
+        if !self.is_idle() {
             self.switch.kill_pass();
         }
     }
 
-    /// Takes the ended children, and concludes.
+    /// Reaps exited children, and finishes the server or job once its processes are gone.
     pub(super) fn watch_children(&mut self) {
         let is_empty = loop {
             let reaped = self.switch.reap();
-            // Before anything is cleared away: with many sessions that takes longer than a failover.
+            // Report before the cleanup, which with many sessions takes longer than a failover.
             if !matches!(reaped, Reaped::Empty) {
-                self.tell_of_end();
+                self.report_main_exit();
             }
             match reaped {
-                Reaped::Child(pid, status) => self.note_end(pid, status),
+                Reaped::Child(pid, status) => self.record_exit(pid, status),
                 // Service managers send SIGCONT when they stop a unit.
                 Reaped::Continued => self.switch.kill_if_suspended(),
                 Reaped::Alive => break false,
                 Reaped::Empty => break true,
             }
         };
-        // The switch marks before anybody can reap what it killed, so the mark is here before the conclusion.
-        if self.switch.take_unseen() {
-            self.on_switch();
+        // The switch sets this flag before its victims can be reaped, so it is seen before the exit is reported.
+        if self.switch.take_fired() {
+            self.on_switch_fired();
         }
         self.read_server_output();
         self.read_job_output();
         if let Some(server) = &mut self.server {
             server.kill |= server.kill_at.is_some_and(|at| Instant::now() >= at);
-            let is_over = server.end.is_some();
-            if is_empty && is_over {
+            let has_exited = server.exit.is_some();
+            if is_empty && has_exited {
                 self.finish_server();
-            } else if !is_empty && (server.kill || is_over) {
+            } else if !is_empty && (server.kill || has_exited) {
                 self.switch.kill_pass();
             }
         }
         self.watch_job(is_empty);
-        if self.is_quiet() {
+        if self.is_idle() {
             for ticket in std::mem::take(&mut self.waiters) {
-                self.reply(ticket, Ok(Done::Stopped(None)));
+                self.reply(ticket, Ok(RpcReply::Stopped(None)));
             }
         }
     }
 
-    fn note_end(&mut self, pid: Pid, status: WaitStatus) {
+    fn record_exit(&mut self, pid: Pid, status: WaitStatus) {
         if let Some(server) = self.server.as_mut().filter(|server| server.pid == pid) {
-            server.end = Some(status);
+            server.exit = Some(status);
         }
         if let Some(job) = &mut self.job {
-            job.note_end(pid, status);
+            job.record_exit(pid, status);
         }
     }
 
-    /// The switch has fired.
-    fn on_switch(&mut self) {
+    fn on_switch_fired(&mut self) {
         let epoch = self.switch.state().fired.unwrap_or_default();
-        self.log.say(&format!("the lease of epoch {epoch} expired: killed all server processes"));
+        self.log.info(&format!("the lease of epoch {epoch} expired: killed all server processes"));
         if let Some(server) = &mut self.server {
             server.by_switch = true;
             server.kill = true;
@@ -268,28 +268,28 @@ impl Daemon {
         }
     }
 
-    /// The tree is empty: tells how the server ended.
+    /// Reports the server's exit, once its process tree is empty.
     fn finish_server(&mut self) {
         while self.read_server_output() {}
         let Some(server) = self.server.take() else { return };
         let state = self.switch.state();
         let exited = Exited {
             run: server.run,
-            code: server.end.and_then(WaitStatus::exit_status),
-            signal: server.end.and_then(WaitStatus::terminating_signal),
+            code: server.exit.and_then(WaitStatus::exit_status),
+            signal: server.exit.and_then(WaitStatus::terminating_signal),
             by_switch: server.by_switch,
             epoch: if server.by_switch { state.fired } else { state.armed.map(|arm| arm.epoch) },
             tail: server.tail.text(),
         };
-        self.log.say(&format!("run {} exited (code {:?}, signal {:?})", exited.run, exited.code, exited.signal));
+        self.log.info(&format!("run {} exited (code {:?}, signal {:?})", exited.run, exited.code, exited.signal));
         self.last_exit = Some(exited.clone());
-        self.tell(&Event::Exited(exited.clone()));
+        self.notify(&Event::Exited(exited.clone()));
         for ticket in std::mem::take(&mut self.waiters) {
-            self.reply(ticket, Ok(Done::Stopped(Some(exited.clone()))));
+            self.reply(ticket, Ok(RpcReply::Stopped(Some(exited.clone()))));
         }
     }
 
-    /// Passes on what the server wrote. Returns whether there may be more.
+    /// Forwards the server's output to the log. Returns whether there may be more.
     fn read_server_output(&mut self) -> bool {
         let Some(server) = &mut self.server else { return false };
         let Some((chunk, is_open)) = server.output.as_mut().map(read_some) else { return false };
@@ -299,15 +299,15 @@ impl Daemon {
         server.tail.push(&chunk);
         let more = !chunk.is_empty() && is_open;
         if !chunk.is_empty() {
-            self.log.pass(chunk);
+            self.log.forward(chunk);
         }
         more
     }
 }
 
-/// What is there now, and whether the pipe is still open.
+/// Returns the available bytes, and whether the pipe is still open.
 pub(super) fn read_some(pipe: &mut PipeReader) -> (Vec<u8>, bool) {
-    let mut chunk = vec![0_u8; TURN_MAX];
+    let mut chunk = vec![0_u8; READ_MAX];
     match pipe.read(&mut chunk) {
         Ok(count) => {
             chunk.truncate(count);

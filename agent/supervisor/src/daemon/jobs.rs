@@ -1,4 +1,4 @@
-//! The one job at a time: a tool, or something done to files by the worker thread.
+//! Runs one job at a time: a tool, or a file operation on the worker thread.
 //!
 //! ```text
 //!   Run(Tool)   Preparing (secrets written) ──► Running ──► Cleaning (secrets removed) ──► JobDone
@@ -16,38 +16,38 @@ use super::children::read_some;
 use crate::error::Error;
 use crate::launch::Spec;
 use crate::link::Ticket;
-use crate::protocol::{Done, Event, FileContent, Mend, Start, Tool};
+use crate::protocol::{Event, FileContent, RpcReply, Start, StartRepair, Tool};
 use crate::tail::Tail;
 use crate::worker::Task;
 use crate::{protocol, tools, tree};
 
-/// The environment variable by which the processes of one tool are known, wherever they hide.
-const MARK: &str = "REGENT_JOB";
+/// The environment variable that identifies a tool's processes, even outside its process group.
+const MARKER_VAR: &str = "REGENT_JOB";
 
-/// What is kept of a tool's output.
+/// Bytes of a tool's output to retain.
 const TAIL_MAX: usize = 8 << 10;
 
-/// Longest line that is told as progress.
+/// The maximum length of a progress line.
 const LINE_MAX: usize = 4096;
 
-/// What occupies the data directory.
+/// The job in progress on the data directory.
 #[derive(Debug)]
 pub(super) enum Job {
     /// The worker puts the server's files in place.
     Starting { ticket: Ticket, start: Start, is_cancelled: bool },
     /// The worker writes the secrets.
-    Preparing { ticket: Ticket, order: Box<ToolOrder>, is_cancelled: bool },
+    Preparing { ticket: Ticket, call: Box<ToolCall>, is_cancelled: bool },
     /// The tool runs.
     Running(ToolRun),
     /// The worker removes the secrets.
-    Cleaning { ticket: Ticket, result: Result<Done, Error> },
-    /// The worker does it all.
+    Cleaning { ticket: Ticket, result: Result<RpcReply, Error> },
+    /// The worker runs a file operation.
     Files { ticket: Ticket },
 }
 
-/// A [`protocol::Job::Tool`], taken apart.
+/// The parameters of a [`protocol::Job::Tool`].
 #[derive(Debug)]
-pub(super) struct ToolOrder {
+pub(super) struct ToolCall {
     pub(super) tool: Tool,
     pub(super) args: Vec<String>,
     pub(super) env: Vec<(String, String)>,
@@ -62,16 +62,14 @@ pub(super) struct ToolRun {
     ticket: Ticket,
     pid: Pid,
     /// Unique among the tools of this supervisor.
-    mark: String,
+    marker: String,
     output: Option<PipeReader>,
     tail: Tail,
     line: Vec<u8>,
-    until: Instant,
-    end: Option<WaitStatus>,
+    deadline: Instant,
+    exit: Option<WaitStatus>,
     is_killed: bool,
 }
-
-// === impl Job ===
 
 impl Job {
     pub(super) fn has_process(&self) -> bool {
@@ -85,7 +83,7 @@ impl Job {
         }
     }
 
-    /// Ends it as soon as that is possible. What the worker does with files goes on: it is never half done.
+    /// Cancels the job as soon as possible. The worker's file operations continue, so that none is left half done.
     pub(super) fn cancel(&mut self) {
         match self {
             Self::Starting { is_cancelled, .. } | Self::Preparing { is_cancelled, .. } => *is_cancelled = true,
@@ -94,27 +92,25 @@ impl Job {
         }
     }
 
-    pub(super) fn note_end(&mut self, pid: Pid, status: WaitStatus) {
+    pub(super) fn record_exit(&mut self, pid: Pid, status: WaitStatus) {
         if let Self::Running(run) = self
             && run.pid == pid
         {
-            run.end = Some(status);
+            run.exit = Some(status);
         }
     }
 
-    pub(super) fn next_limit(&self, now: Instant, pass: Duration) -> Option<Duration> {
+    pub(super) fn next_timeout(&self, now: Instant, kill_interval: Duration) -> Option<Duration> {
         match self {
-            Self::Running(run) if run.is_killed || run.end.is_some() => Some(pass),
-            Self::Running(run) => Some(run.until.saturating_duration_since(now)),
+            Self::Running(run) if run.is_killed || run.exit.is_some() => Some(kill_interval),
+            Self::Running(run) => Some(run.deadline.saturating_duration_since(now)),
             _ => None,
         }
     }
 }
 
-// === impl Daemon ===
-
 impl Daemon {
-    /// `Ask::Run`.
+    /// `Rpc::Run`.
     pub(super) fn run_job(&mut self, ticket: Ticket, job: protocol::Job) -> Result<(), Error> {
         if self.job.is_some() {
             return Err(Error::Refused("another job is running, or the server is starting".to_owned()));
@@ -122,8 +118,8 @@ impl Daemon {
         let task = match job {
             protocol::Job::Tool { tool, args, env, secrets, stdout, stdin, timeout_ms } => {
                 let timeout = Duration::from_millis(timeout_ms);
-                let order = ToolOrder { tool, args, env, stdout, stdin, timeout };
-                return self.prepare_tool(ticket, order, secrets);
+                let call = ToolCall { tool, args, env, stdout, stdin, timeout };
+                return self.prepare_tool(ticket, call, secrets);
             }
             protocol::Job::Place { .. }
             | protocol::Job::ExpectSpaces { .. }
@@ -135,49 +131,49 @@ impl Daemon {
             {
                 return Err(Error::Refused("the server is running: stop it first".to_owned()));
             }
-            protocol::Job::BeginData => Task::BeginData,
-            protocol::Job::DoubtData => Task::DoubtData,
-            protocol::Job::EndData => Task::EndData,
+            protocol::Job::BeginData => Task::BeginInit,
+            protocol::Job::DoubtData => Task::MarkUnfinished,
+            protocol::Job::EndData => Task::MarkFinished,
             protocol::Job::PrepareNew => Task::PrepareNew,
             protocol::Job::RemoveNew => Task::RemoveNew,
-            protocol::Job::Place { homes, only_look } => Task::Place { homes, only_look },
-            protocol::Job::ExpectSpaces { dirs } => Task::ExpectSpaces { dirs },
+            protocol::Job::Place { homes, only_look } => Task::PlaceExternal { dirs: homes, dry_run: only_look },
+            protocol::Job::ExpectSpaces { dirs } => Task::PrepareTablespaces { dirs },
             protocol::Job::SwapIn => Task::SwapIn,
-            protocol::Job::TakeIn { now, life, new } => Task::TakeIn { now, life, new },
+            protocol::Job::TakeIn { now, life, new } => Task::SwapIncarnation { from: now, to: life, new },
             protocol::Job::RemoveOld => Task::RemoveOld,
             protocol::Job::RemoveScratch => Task::RemoveScratch,
-            protocol::Job::FindScripts { folder } => Task::FindScripts { folder },
+            protocol::Job::FindScripts { folder } => Task::FindScripts { dir: folder },
             protocol::Job::Inspect => Task::Inspect,
         };
         self.job = Some(Job::Files { ticket });
-        self.worker.give(task);
+        self.worker.submit(task);
         Ok(())
     }
 
-    fn prepare_tool(&mut self, ticket: Ticket, order: ToolOrder, secrets: Vec<FileContent>) -> Result<(), Error> {
-        for path in order.stdout.iter().chain(&order.stdin).chain(secrets.iter().map(|secret| &secret.path)) {
+    fn prepare_tool(&mut self, ticket: Ticket, call: ToolCall, secrets: Vec<FileContent>) -> Result<(), Error> {
+        for path in call.stdout.iter().chain(&call.stdin).chain(secrets.iter().map(|secret| &secret.path)) {
             if !self.setup.options.in_run_dir(path) {
                 return Err(Error::Refused(format!("{} is not in the run directory", path.display())));
             }
         }
-        self.job = Some(Job::Preparing { ticket, order: Box::new(order), is_cancelled: false });
-        self.worker.give(Task::WriteSecrets(secrets));
+        self.job = Some(Job::Preparing { ticket, call: Box::new(call), is_cancelled: false });
+        self.worker.submit(Task::WriteSecrets(secrets));
         Ok(())
     }
 
-    /// The worker has ended its task.
-    pub(super) fn on_files_done(&mut self, result: Result<Done, Error>) {
+    /// Handles the result of the worker's task.
+    pub(super) fn on_files_done(&mut self, result: Result<RpcReply, Error>) {
         let cancelled = || Err(Error::Refused("cancelled before it began".to_owned()));
         match self.job.take() {
             Some(Job::Starting { ticket, is_cancelled: true, .. }) => self.reply(ticket, cancelled()),
-            Some(Job::Starting { ticket, .. }) if matches!(result, Ok(Done::Undecided)) => self.reply(ticket, result),
+            Some(Job::Starting { ticket, .. }) if matches!(result, Ok(RpcReply::Undecided)) => self.reply(ticket, result),
             Some(Job::Starting { ticket, start, .. }) => {
-                if let Ok(Done::Mended { parts: parts @ 1.. }) = result {
-                    self.log.say(&match start.mend {
+                if let Ok(RpcReply::Mended { parts: parts @ 1.. }) = result {
+                    self.log.info(&match start.mend {
                         _ if start.cut_relay_log => {
                             format!("truncated an incomplete event of {parts} bytes from the newest relay log")
                         }
-                        Some(Mend::RelayLogs) => {
+                        Some(StartRepair::RelayLogs) => {
                             format!("a relay log purge was interrupted: removed {parts} index entries of missing files")
                         }
                         _ => format!("completed a partly received WAL segment: {parts} pages"),
@@ -186,65 +182,65 @@ impl Daemon {
                 let result = result.and_then(|_| self.start_server(&start));
                 self.reply(ticket, result);
             }
-            Some(Job::Preparing { ticket, order, is_cancelled }) => {
+            Some(Job::Preparing { ticket, call, is_cancelled }) => {
                 let result = if is_cancelled { cancelled() } else { result };
-                match result.and_then(|_| self.start_tool(ticket, &order)) {
+                match result.and_then(|_| self.start_tool(ticket, &call)) {
                     Ok(run) => self.job = Some(Job::Running(run)),
-                    Err(error) => self.clean(ticket, Err(error)),
+                    Err(error) => self.clean_up(ticket, Err(error)),
                 }
             }
-            Some(Job::Cleaning { ticket, result: of_tool }) => {
+            Some(Job::Cleaning { ticket, result: tool_result }) => {
                 if let Err(error) = result {
-                    self.log.say(&format!("could not remove the secrets of a job: {error}"));
+                    self.log.info(&format!("could not remove the secrets of a job: {error}"));
                 }
-                self.reply(ticket, of_tool);
+                self.reply(ticket, tool_result);
             }
             Some(Job::Files { ticket }) => self.reply(ticket, result),
             other @ (Some(Job::Running(_)) | None) => self.job = other,
         }
     }
 
-    fn start_tool(&self, ticket: Ticket, order: &ToolOrder) -> Result<ToolRun, Error> {
-        let program = tools::find(&self.setup.options, order.tool)?;
-        let args = tools::arguments(order.tool, &order.args);
-        let mut spec = Spec { args, stdin: order.stdin.clone(), stdout: order.stdout.clone(), ..self.spec(program) };
-        if order.tool == Tool::PgUpgrade {
+    fn start_tool(&self, ticket: Ticket, call: &ToolCall) -> Result<ToolRun, Error> {
+        let program = tools::find(&self.setup.options, call.tool)?;
+        let args = tools::arguments(call.tool, &call.args);
+        let mut spec = Spec { args, stdin: call.stdin.clone(), stdout: call.stdout.clone(), ..self.spec(program) };
+        if call.tool == Tool::PgUpgrade {
             spec.cwd.clone_from(&self.setup.options.run_dir);
         }
-        let mark = format!("{}-{}-{}", self.nonce, ticket.link, ticket.id);
-        let own = [(MARK.to_owned(), mark.clone()), ("PATH".to_owned(), tools::path(&self.setup.options, order.tool))];
-        let env: Vec<_> = order.env.iter().cloned().chain(own).collect();
+        let marker = format!("{}-{}-{}", self.nonce, ticket.link, ticket.id);
+        let extra = [(MARKER_VAR.to_owned(), marker.clone()), ("PATH".to_owned(), tools::path(&self.setup.options, call.tool))];
+        let env: Vec<_> = call.env.iter().cloned().chain(extra).collect();
         let started = self.launch(&spec, &env)?;
         Ok(ToolRun {
-            mark,
+            marker,
             ticket,
             pid: started.pid,
             output: Some(started.output),
             tail: Tail::new(TAIL_MAX),
             line: Vec::new(),
-            until: Instant::now() + order.timeout,
-            end: None,
+            deadline: Instant::now() + call.timeout,
+            exit: None,
             is_killed: false,
         })
     }
 
-    /// Beside a running server a tool is its process group; alone, it is the whole tree.
+    /// While the server runs, a tool consists of its process group. Otherwise it is the whole process tree.
     pub(super) fn watch_job(&mut self, is_empty: bool) {
         let Some(Job::Running(run)) = &mut self.job else { return };
-        if Instant::now() >= run.until && run.end.is_none() {
+        if Instant::now() >= run.deadline && run.exit.is_none() {
             run.is_killed = true;
         }
-        if !run.is_killed && run.end.is_none() {
+        if !run.is_killed && run.exit.is_none() {
             return;
         }
         let is_gone = if self.server.is_some() {
-            // While a process of the group is left, even unreaped, its number is not given to another.
-            !tree::kill_marked(run.pid, &format!("{MARK}={}", run.mark)) && run.end.is_some()
+            // The group's id is not reused while any of its processes remains, even unreaped.
+            !tree::kill_marked(run.pid, &format!("{MARKER_VAR}={}", run.marker)) && run.exit.is_some()
         } else {
             if !is_empty {
                 self.switch.kill_pass();
             }
-            run.end.is_some() && is_empty
+            run.exit.is_some() && is_empty
         };
         if is_gone {
             self.finish_tool();
@@ -254,16 +250,16 @@ impl Daemon {
     fn finish_tool(&mut self) {
         while self.read_job_output() {}
         let Some(Job::Running(run)) = self.job.take() else { return };
-        let code = run.end.filter(|_| !run.is_killed).and_then(WaitStatus::exit_status).unwrap_or(-1);
-        self.clean(run.ticket, Ok(Done::JobDone { code, tail: run.tail.text() }));
+        let code = run.exit.filter(|_| !run.is_killed).and_then(WaitStatus::exit_status).unwrap_or(-1);
+        self.clean_up(run.ticket, Ok(RpcReply::JobDone { code, tail: run.tail.text() }));
     }
 
-    fn clean(&mut self, ticket: Ticket, result: Result<Done, Error>) {
+    fn clean_up(&mut self, ticket: Ticket, result: Result<RpcReply, Error>) {
         self.job = Some(Job::Cleaning { ticket, result });
-        self.worker.give(Task::RemoveSecrets);
+        self.worker.submit(Task::RemoveSecrets);
     }
 
-    /// Tells the tool's lines as progress. Returns whether there may be more.
+    /// Forwards the tool's output lines as progress. Returns whether there may be more.
     pub(super) fn read_job_output(&mut self) -> bool {
         let Some(Job::Running(run)) = &mut self.job else { return false };
         let Some((chunk, is_open)) = run.output.as_mut().map(read_some) else { return false };
@@ -283,7 +279,7 @@ impl Daemon {
             }
         }
         for line in lines {
-            self.tell(&Event::Progress { line });
+            self.notify(&Event::Progress { line });
         }
         !chunk.is_empty() && is_open
     }

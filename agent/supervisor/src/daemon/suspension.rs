@@ -5,12 +5,12 @@ use rustix::process::{Pid, getpid};
 
 use super::Daemon;
 use crate::proc_fs;
-use crate::tree::Reach;
+use crate::tree::KillScope;
 
 impl Daemon {
     /// Only PID 1 can stop all processes atomically, and the verification reads `/proc`.
     pub(super) fn can_suspend(&self) -> bool {
-        self.setup.reach == Reach::Namespace && proc_fs::is_ours()
+        self.setup.scope == KillScope::Namespace && proc_fs::is_own_namespace()
     }
 
     pub(super) fn is_suspending(&self) -> bool {
@@ -20,7 +20,7 @@ impl Daemon {
     pub(super) fn confirm_suspension(&self) {
         if self.is_suspending() && proc_fs::descendants(getpid()).iter().all(|process| has_stopped(process.pid)) {
             self.switch.confirm_suspension();
-            self.log.say("suspended the server until its lease is renewed");
+            self.log.info("suspended the server until its lease is renewed");
         }
     }
 }

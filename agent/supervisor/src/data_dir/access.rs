@@ -9,12 +9,11 @@ use crate::account::Account;
 use crate::error::Error;
 use crate::options::Options;
 
-/// Group may write, others may do anything.
+/// Write access for the group, or any access for others.
 const TOO_OPEN: u32 = 0o027;
 
-/// PostgreSQL starts in no directory that its group may write or that others may read, and a volume's change of `fsGroup` leaves
-/// it so.
-pub(crate) fn shut_out_group(options: &Options) -> Result<(), Error> {
+/// PostgreSQL refuses to start if its directory is group-writable or readable by others. A volume's `fsGroup` causes that.
+pub(crate) fn restrict_mode(options: &Options) -> Result<(), Error> {
     let data = &options.data_dir;
     if !exists(data)? {
         return Ok(());
@@ -26,16 +25,17 @@ pub(crate) fn shut_out_group(options: &Options) -> Result<(), Error> {
     fs::set_permissions(data, Permissions::from_mode(mode & !TOO_OPEN)).map_err(Error::path("remove group access from", data))
 }
 
-/// Lets the agent's user put its FIFOs beside the server's sockets. The directory is the server's user's: it is held while it is changed.
+/// Lets the agent's user create FIFOs beside the server's sockets. The server's user owns the directory, so it is changed through
+/// an open descriptor.
 pub(crate) fn share_run_dir(options: &Options, agent: &Account) -> Result<(), Error> {
     let path = &options.run_dir;
-    let mut how = OpenOptions::new();
-    let dir = how.read(true).custom_flags(crate::files::no_follow()).open(path).map_err(Error::path("open", path))?;
+    let mut opener = OpenOptions::new();
+    let dir = opener.read(true).custom_flags(crate::files::no_follow()).open(path).map_err(Error::path("open", path))?;
     let is_root = rustix::process::geteuid().is_root();
     if is_root {
         rustix::fs::fchown(&dir, None, Some(agent.gid())).map_err(Error::path("set the agent's group on", path))?;
     }
-    // Without root's rights the directory has the group that both are in, and so has what is made there.
+    // Without root, the directory already has the shared group, and setgid passes it on to new files.
     dir.set_permissions(Permissions::from_mode(if is_root { 0o775 } else { 0o2775 }))
         .map_err(Error::path("grant the agent's group access to", path))
 }
@@ -43,15 +43,15 @@ pub(crate) fn share_run_dir(options: &Options, agent: &Account) -> Result<(), Er
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data_dir::world::world;
+    use crate::data_dir::fixtures::data_dirs;
 
-    /// As a volume's `fsGroup` leaves it.
+    /// A volume's `fsGroup` produces such modes.
     #[test]
-    fn a_data_directory_that_its_group_may_write_is_closed_to_it() {
-        let (_dir, options) = world(&[("", "data")], false);
+    fn group_write_access_is_removed_from_the_data_directory() {
+        let (_dir, options) = data_dirs(&[("", "data")], false);
         for (before, after) in [(0o2777, 0o2750), (0o2770, 0o2750), (0o750, 0o750), (0o700, 0o700)] {
             fs::set_permissions(&options.data_dir, Permissions::from_mode(before)).unwrap();
-            shut_out_group(&options).unwrap();
+            restrict_mode(&options).unwrap();
             let mode = fs::metadata(&options.data_dir).unwrap().permissions().mode() & 0o7777;
             assert_eq!(format!("{mode:o}"), format!("{after:o}"));
         }

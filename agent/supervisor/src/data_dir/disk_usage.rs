@@ -9,21 +9,21 @@ use regent_sys::fs;
 use super::{NEW, OLD, SWAP, UNFINISHED, exists, is_empty};
 use crate::error::Error;
 use crate::options::Options;
-use crate::protocol::Done;
+use crate::protocol::RpcReply;
 
-/// What is there, and how much room.
-pub(crate) fn inspect(options: &Options) -> Result<Done, Error> {
+/// Reports the state of the data directory, and its used and free space.
+pub(crate) fn inspect(options: &Options) -> Result<RpcReply, Error> {
     let data = &options.data_dir;
-    let empty = is_empty(data)? || exists(&options.beside(UNFINISHED))?;
-    let half_done = !exists(data)? && exists(&options.beside(OLD))?;
-    let has_new = exists(&options.beside(NEW))? && (half_done || exists(&options.beside(SWAP))?);
+    let empty = is_empty(data)? || exists(&options.sibling(UNFINISHED))?;
+    let half_done = !exists(data)? && exists(&options.sibling(OLD))?;
+    let has_new = exists(&options.sibling(NEW))? && (half_done || exists(&options.sibling(SWAP))?);
     let volume = if exists(data)? { data } else { options.parent() };
     let stat = rustix::fs::statvfs(volume).map_err(Error::path("read the free space of", volume))?;
     let free_bytes = stat.f_bavail.saturating_mul(stat.f_frsize);
-    Ok(Done::Inspected { empty, has_new, free_bytes, used_bytes: used_bytes(data)? })
+    Ok(RpcReply::Inspected { empty, has_new, free_bytes, used_bytes: used_bytes(data)? })
 }
 
-/// Where disk probes are written: on the data directory's volume, in it only if it is a volume of its own.
+/// The disk probe's file. It is beside the data directory, or inside if that is a separate volume.
 pub(crate) fn probe_file(options: &Options) -> PathBuf {
     let dev = |path: &Path| fs::metadata(path).ok().map(|meta| meta.dev());
     let own_volume = dev(&options.data_dir).is_some_and(|data| dev(options.parent()) != Some(data));
@@ -31,10 +31,7 @@ pub(crate) fn probe_file(options: &Options) -> PathBuf {
     dir.join(format!(".{}.regent-probe", options.data_dir.file_name().unwrap_or_default().to_string_lossy()))
 }
 
-/// What the files below a directory take, bytes. Those that vanish meanwhile are not counted: the server may run.
-///
-/// # Errors
-/// A directory cannot be read.
+/// The disk usage of a directory tree. The server may be running, so files that vanish meanwhile are skipped.
 pub fn used_bytes(dir: &Path) -> Result<u64, Error> {
     let mut bytes = 0;
     let mut dirs = vec![dir.to_path_buf()];

@@ -11,7 +11,7 @@ use crate::files::{remove, write_durably};
 use crate::options::Options;
 use crate::protocol::Start;
 
-/// Refuses data that are known to be another engine's or another cluster's. Looks only.
+/// Refuses data that are known to belong to another engine or cluster. Changes nothing.
 pub(crate) fn check_owner(options: &Options, start: &Start) -> Result<(), Error> {
     let data = &options.data_dir;
     for file in &start.foreign {
@@ -27,7 +27,7 @@ pub(crate) fn check_owner(options: &Options, start: &Start) -> Result<(), Error>
     start.cluster.as_deref().map_or(Ok(()), |cluster| claim(options, None, cluster, false))
 }
 
-/// Notes in the data directory whose data it holds, once that is proven; refuses what is known to be another cluster's.
+/// Writes the cluster marker if ownership is `proven`. Otherwise refuses data that are marked as another cluster's.
 pub(crate) fn claim(options: &Options, account: Option<&Account>, cluster: &str, proven: bool) -> Result<(), Error> {
     let (data, file) = (&options.data_dir, options.data_dir.join(FILE));
     let marker = match cluster_marker::read(data) {
@@ -39,7 +39,7 @@ pub(crate) fn claim(options: &Options, account: Option<&Account>, cluster: &str,
         _ if proven && exists(data)? => write_durably(&file, &format!("{cluster}\n"), account),
         Ok(None) => Ok(()),
         // Half-rewound data belong to no cluster.
-        _ if exists(&options.beside(UNFINISHED))? => Ok(()),
+        _ if exists(&options.sibling(UNFINISHED))? => Ok(()),
         Ok(Some(_)) => Err(Error::Foreign(format!(
             "the data directory {} holds the database of another cluster (this is {cluster}): nothing was changed; \
              correct `database.data_dir`, or empty the directory",
@@ -49,8 +49,8 @@ pub(crate) fn claim(options: &Options, account: Option<&Account>, cluster: &str,
     }
 }
 
-/// What came with data from elsewhere says nothing: whoever follows or serves with them claims them.
-pub(super) fn disown(data: &Path) -> Result<(), Error> {
+/// Removes a cluster marker that came with copied data. It is written again once the server follows or serves.
+pub(super) fn remove_marker(data: &Path) -> Result<(), Error> {
     remove(&data.join(FILE))
 }
 
@@ -59,15 +59,15 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::data_dir::world::{holds, world};
-    use crate::data_dir::{doubt_data, end_data, swap_in};
+    use crate::data_dir::fixtures::{content, data_dirs};
+    use crate::data_dir::{mark_finished, mark_unfinished, swap_in};
 
     const ONE: &str = "11111111-1111-4111-8111-111111111111";
     const TWO: &str = "22222222-2222-4222-8222-222222222222";
 
     #[test]
     fn a_marker_without_an_id_is_refused_and_not_quoted() {
-        let (_dir, options) = world(&[("", "data")], false);
+        let (_dir, options) = data_dirs(&[("", "data")], false);
         fs::write(options.data_dir.join(FILE), "a password").unwrap();
         let refused = claim(&options, None, ONE, false).unwrap_err().to_string();
         assert!(refused.contains("holds no cluster ID") && !refused.contains("password"), "{refused}");
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn data_of_another_engine_or_cluster_are_refused_and_stay_as_they_are() {
-        let (_dir, options) = world(&[("", "data")], false);
+        let (_dir, options) = data_dirs(&[("", "data")], false);
         let start =
             |cluster: &str| Start { foreign: vec!["mysql.ibd".into()], cluster: Some(cluster.into()), ..Start::default() };
         check_owner(&options, &start(ONE)).unwrap();
@@ -89,31 +89,31 @@ mod tests {
         fs::write(options.data_dir.join("mysql.ibd"), "").unwrap();
         let refused = check_owner(&options, &start(TWO)).unwrap_err().to_string();
         assert!(refused.contains("another engine's database (it has mysql.ibd)"), "{refused}");
-        assert_eq!(holds(&options.data_dir), "data");
+        assert_eq!(content(&options.data_dir), "data");
     }
 
-    /// It would be refused at the next start, for good.
+    /// Otherwise every later start would be refused.
     #[test]
-    fn the_claim_of_another_cluster_does_not_come_with_its_data() {
-        let (_dir, options) = world(&[("", "old"), (".new", "copy")], false);
-        fs::write(options.beside(".new").join(FILE), ONE).unwrap();
+    fn marker_of_another_cluster_is_removed_from_copied_or_rewound_data() {
+        let (_dir, options) = data_dirs(&[("", "old"), (".new", "copy")], false);
+        fs::write(options.sibling(".new").join(FILE), ONE).unwrap();
         swap_in(&options).unwrap();
         claim(&options, None, TWO, false).unwrap();
-        doubt_data(&options).unwrap();
+        mark_unfinished(&options).unwrap();
         fs::write(options.data_dir.join(FILE), ONE).unwrap();
-        end_data(&options).unwrap();
+        mark_finished(&options).unwrap();
         claim(&options, None, TWO, false).unwrap();
     }
 
-    /// `pg_rewind` was cut off, and the whole copy that follows must not be refused.
+    /// The full clone that follows an interrupted `pg_rewind` must not be refused.
     #[test]
-    fn an_empty_claim_is_none_and_half_rewound_data_are_nobodys() {
-        let (_dir, options) = world(&[("", "half")], false);
+    fn empty_marker_and_half_rewound_data_belong_to_no_cluster() {
+        let (_dir, options) = data_dirs(&[("", "half")], false);
         fs::write(options.data_dir.join(FILE), "").unwrap();
         claim(&options, None, ONE, false).unwrap();
         fs::write(options.data_dir.join(FILE), TWO).unwrap();
         assert!(claim(&options, None, ONE, false).is_err());
-        doubt_data(&options).unwrap();
+        mark_unfinished(&options).unwrap();
         claim(&options, None, ONE, false).unwrap();
     }
 }

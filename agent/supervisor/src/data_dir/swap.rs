@@ -1,133 +1,139 @@
-//! A copy beside the data directory, and how it takes its place.
+//! Replaces the data directory with a copy that was prepared beside it.
 //!
 //! ```text
 //!   SwapIn   1. write data.swap       the copy is complete: from here on the swap only goes forward
-//!            2. remove data.old       only while data exists; with it what was put aside elsewhere
+//!            2. remove data.old       only if data exists; also its files in external directories
 //!            3. data -> data.old
 //!            4. data.new -> data
 //!            5. remove data.swap
 //! ```
 //!
-//! Each step is durable before the next, and the whole may be repeated after a crash between any two: `data.new` absent and
-//! `data` present means done.
+//! Each step is durable before the next, and the swap can be repeated after a crash at any point. It is complete when `data`
+//! exists and `data.new` does not.
 
 use std::path::PathBuf;
 
 use regent_sys::fs;
 
-use super::owner::disown;
-use super::{NEW, OLD, SWAP, UNFINISHED, exists, give, is_empty, remove_tree, rename};
+use super::owner::remove_marker;
+use super::{NEW, OLD, SWAP, UNFINISHED, exists, is_empty, remove_tree, rename, set_owner};
 use crate::account::Account;
 use crate::error::Error;
+use crate::external_dirs;
 use crate::files::{remove, sync_dir, sync_volume, write_durably};
-use crate::homes;
 use crate::options::Options;
-use crate::protocol::{Done, Home};
+use crate::protocol::{ExternalDir, RpcReply};
 
-/// An empty `<data>.new`, for the server's user.
-pub(crate) fn prepare_new(options: &Options, account: Option<&Account>) -> Result<Done, Error> {
+/// Creates an empty `<data>.new` for the server's user.
+pub(crate) fn prepare_new(options: &Options, account: Option<&Account>) -> Result<RpcReply, Error> {
     remove_new(options)?;
-    let new = options.beside(NEW);
+    let new = options.sibling(NEW);
     fs::create_dir_with_mode(&new, 0o700).map_err(Error::path("make", &new))?;
-    give(&new, account)?;
+    set_owner(&new, account)?;
     sync_dir(options.parent())?;
-    Ok(Done::Ok)
+    Ok(RpcReply::Ok)
 }
 
-/// No `<data>.new`. Refused while a swap is half done: the copy is the only good one then.
-pub(crate) fn remove_new(options: &Options) -> Result<Done, Error> {
-    if !exists(&options.data_dir)? && exists(&options.beside(NEW))? && exists(&options.beside(OLD))? {
+/// Removes `<data>.new`. Refused during an interrupted swap, when it is the only good copy.
+pub(crate) fn remove_new(options: &Options) -> Result<RpcReply, Error> {
+    if !exists(&options.data_dir)? && exists(&options.sibling(NEW))? && exists(&options.sibling(OLD))? {
         return Err(Error::Refused("a swap was interrupted half-way: finish it first (swap in again)".to_owned()));
     }
-    remove(&options.beside(SWAP))?;
-    homes::forget(&options.data_dir)?;
-    remove_tree(&options.beside(NEW))?;
+    remove(&options.sibling(SWAP))?;
+    external_dirs::discard_staged(&options.data_dir)?;
+    remove_tree(&options.sibling(NEW))?;
     sync_dir(options.parent())?;
-    Ok(Done::Ok)
+    Ok(RpcReply::Ok)
 }
 
-/// Files of the new data directory that the server's settings want elsewhere ([`homes`]).
-pub(crate) fn place(options: &Options, account: Option<&Account>, homes: &[Home], only_look: bool) -> Result<Done, Error> {
-    let (data, new) = (&options.data_dir, options.beside(NEW));
-    let is_first = exists(&options.beside(UNFINISHED))?;
-    let known = !is_first && !is_empty(data)?;
-    let server = homes::Server { data, root: options.root.as_deref(), owner: owner(account), known };
-    if only_look {
-        homes::look(server, homes)?;
+/// Stages the new data's files that the server's parameters put in external directories.
+pub(crate) fn place_external(
+    options: &Options,
+    account: Option<&Account>,
+    dirs: &[ExternalDir],
+    dry_run: bool,
+) -> Result<RpcReply, Error> {
+    let (data, new) = (&options.data_dir, options.sibling(NEW));
+    let initializing = exists(&options.sibling(UNFINISHED))?;
+    let known = !initializing && !is_empty(data)?;
+    let server = external_dirs::Server { data, root: options.root.as_deref(), owner: owner(account), known };
+    if dry_run {
+        external_dirs::check_all(server, dirs)?;
     } else if exists(&new)? {
-        homes::place(server, &new, homes)?;
-    } else if is_first {
-        // Nothing to go back to: an interruption begins anew.
-        homes::place(server, data, homes)?;
-        homes::settle(data)?;
+        external_dirs::stage_all(server, &new, dirs)?;
+    } else if initializing {
+        // There are no old data to preserve, and an interrupted initialization starts over.
+        external_dirs::stage_all(server, data, dirs)?;
+        external_dirs::install(data)?;
     } else {
         return Err(Error::Refused("no clone or initialization is in progress".to_owned()));
     }
-    Ok(Done::Ok)
+    Ok(RpcReply::Ok)
 }
 
-/// Tablespaces that a tool is about to copy beside those of the old data directory.
-pub(crate) fn expect_spaces(options: &Options, account: Option<&Account>, dirs: &[PathBuf]) -> Result<Done, Error> {
-    let server = homes::Server { data: &options.data_dir, root: options.root.as_deref(), owner: owner(account), known: false };
-    homes::expect(server, dirs)?;
-    Ok(Done::Ok)
+/// Prepares the tablespace directories for a tool that is about to copy into them.
+pub(crate) fn prepare_tablespaces(options: &Options, account: Option<&Account>, dirs: &[PathBuf]) -> Result<RpcReply, Error> {
+    let server =
+        external_dirs::Server { data: &options.data_dir, root: options.root.as_deref(), owner: owner(account), known: false };
+    external_dirs::prepare_tablespaces(server, dirs)?;
+    Ok(RpcReply::Ok)
 }
 
 fn owner(account: Option<&Account>) -> (u32, u32) {
-    let ours = || (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-    account.map_or_else(ours, |account| (account.uid, account.gid))
+    let current = || (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    account.map_or_else(current, |account| (account.uid, account.gid))
 }
 
-/// `<data>.new` in place of `<data>`.
-pub(crate) fn swap_in(options: &Options) -> Result<Done, Error> {
-    let (data, new, old) = (&options.data_dir, options.beside(NEW), options.beside(OLD));
+/// Replaces `<data>` with `<data>.new`.
+pub(crate) fn swap_in(options: &Options) -> Result<RpcReply, Error> {
+    let (data, new, old) = (&options.data_dir, options.sibling(NEW), options.sibling(OLD));
     if !exists(&new)? {
         if !exists(data)? {
             return Err(Error::Refused(format!("there is nothing to swap in: {} does not exist", new.display())));
         }
         sync_dir(options.parent())?;
-        if exists(&options.beside(SWAP))? {
-            remove(&options.beside(UNFINISHED))?;
-            remove(&options.beside(SWAP))?;
+        if exists(&options.sibling(SWAP))? {
+            remove(&options.sibling(UNFINISHED))?;
+            remove(&options.sibling(SWAP))?;
         }
-        return Ok(Done::Ok);
+        return Ok(RpcReply::Ok);
     }
-    disown(&new)?;
-    homes::relink(&new)?;
+    remove_marker(&new)?;
+    external_dirs::relink(&new)?;
     sync_volume(&new)?;
-    write_durably(&options.beside(SWAP), "the copy in .new is complete\n", None)?;
+    write_durably(&options.sibling(SWAP), "the copy in .new is complete\n", None)?;
     if exists(data)? {
-        homes::carry(data, &new)?;
-        homes::remove_old(data)?;
+        external_dirs::copy_keyring(data, &new)?;
+        external_dirs::remove_old(data)?;
         remove_tree(&old)?;
         rename(data, &old)?;
         sync_dir(options.parent())?;
     }
-    homes::settle(data)?;
+    external_dirs::install(data)?;
     rename(&new, data)?;
     sync_dir(options.parent())?;
-    remove(&options.beside(UNFINISHED))?;
-    remove(&options.beside(SWAP))?;
+    remove(&options.sibling(UNFINISHED))?;
+    remove(&options.sibling(SWAP))?;
     sync_dir(options.parent())?;
-    Ok(Done::Ok)
+    Ok(RpcReply::Ok)
 }
 
-/// No `<data>.old`. Refused while there is no data directory.
-pub(crate) fn remove_old(options: &Options) -> Result<Done, Error> {
-    if !exists(&options.data_dir)? && exists(&options.beside(OLD))? {
+/// Removes `<data>.old`. Refused while there is no data directory.
+pub(crate) fn remove_old(options: &Options) -> Result<RpcReply, Error> {
+    if !exists(&options.data_dir)? && exists(&options.sibling(OLD))? {
         return Err(Error::Refused("there is no data directory: the old one is not removed".to_owned()));
     }
-    homes::remove_old(&options.data_dir)?;
-    remove_tree(&options.beside(OLD))?;
+    external_dirs::remove_old(&options.data_dir)?;
+    remove_tree(&options.sibling(OLD))?;
     sync_dir(options.parent())?;
-    Ok(Done::Ok)
+    Ok(RpcReply::Ok)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data_dir::fixtures::{content, data_dirs};
     use crate::data_dir::inspect;
-    use crate::data_dir::world::{holds, world};
 
     #[test]
     fn a_swap_may_be_repeated_after_a_crash_between_any_two_steps() {
@@ -141,49 +147,49 @@ mod tests {
             (&[(".new", "new")], false),
         ];
         for (dirs, swap) in states {
-            let (_dir, options) = world(dirs, swap);
+            let (_dir, options) = data_dirs(dirs, swap);
             for _again in 0..2 {
-                assert_eq!(swap_in(&options).unwrap(), Done::Ok, "{dirs:?}");
-                assert_eq!(holds(&options.data_dir), "new", "{dirs:?}");
-                assert!(!options.beside(NEW).exists() && !options.beside(SWAP).exists(), "{dirs:?}");
+                assert_eq!(swap_in(&options).unwrap(), RpcReply::Ok, "{dirs:?}");
+                assert_eq!(content(&options.data_dir), "new", "{dirs:?}");
+                assert!(!options.sibling(NEW).exists() && !options.sibling(SWAP).exists(), "{dirs:?}");
                 if dirs.len() > 1 {
-                    assert_eq!(holds(&options.beside(OLD)), "old", "{dirs:?}");
+                    assert_eq!(content(&options.sibling(OLD)), "old", "{dirs:?}");
                 }
             }
         }
     }
 
     #[test]
-    fn a_half_done_swap_is_seen_and_its_copy_is_not_thrown_away() {
-        let (_dir, options) = world(&[(".new", "new"), (".old", "old")], true);
-        assert!(matches!(inspect(&options).unwrap(), Done::Inspected { empty: true, has_new: true, .. }));
+    fn interrupted_swap_is_detected_and_its_copy_is_kept() {
+        let (_dir, options) = data_dirs(&[(".new", "new"), (".old", "old")], true);
+        assert!(matches!(inspect(&options).unwrap(), RpcReply::Inspected { empty: true, has_new: true, .. }));
         assert!(prepare_new(&options, None).is_err());
         assert!(remove_old(&options).is_err());
-        assert_eq!(holds(&options.beside(NEW)), "new");
+        assert_eq!(content(&options.sibling(NEW)), "new");
     }
 
     #[test]
-    fn a_copy_in_the_making_is_not_a_finished_one() {
-        let (_dir, options) = world(&[("", "old"), (".new", "part")], false);
-        assert!(matches!(inspect(&options).unwrap(), Done::Inspected { empty: false, has_new: false, .. }));
+    fn partial_copy_is_not_reported_as_finished() {
+        let (_dir, options) = data_dirs(&[("", "old"), (".new", "part")], false);
+        assert!(matches!(inspect(&options).unwrap(), RpcReply::Inspected { empty: false, has_new: false, .. }));
         prepare_new(&options, None).unwrap();
-        assert_eq!(fs::read_dir(options.beside(NEW)).unwrap().count(), 0);
+        assert_eq!(fs::read_dir(options.sibling(NEW)).unwrap().count(), 0);
     }
 
     #[test]
-    fn a_copy_ends_a_first_database_that_was_not_finished() {
-        let (_dir, options) = world(&[("", "half"), (".new", "copy")], false);
-        fs::write(options.beside(UNFINISHED), "").unwrap();
+    fn swapping_in_a_copy_clears_the_unfinished_marker() {
+        let (_dir, options) = data_dirs(&[("", "half"), (".new", "copy")], false);
+        fs::write(options.sibling(UNFINISHED), "").unwrap();
         swap_in(&options).unwrap();
-        assert!(matches!(inspect(&options).unwrap(), Done::Inspected { empty: false, .. }));
-        fs::write(options.beside(UNFINISHED), "").unwrap();
+        assert!(matches!(inspect(&options).unwrap(), RpcReply::Inspected { empty: false, .. }));
+        fs::write(options.sibling(UNFINISHED), "").unwrap();
         swap_in(&options).unwrap();
-        assert!(matches!(inspect(&options).unwrap(), Done::Inspected { empty: true, .. }), "nothing came in");
+        assert!(matches!(inspect(&options).unwrap(), RpcReply::Inspected { empty: true, .. }), "nothing came in");
     }
 
     #[test]
-    fn nothing_to_swap_in_is_refused() {
-        let (_dir, options) = world(&[], false);
+    fn swap_without_any_data_is_refused() {
+        let (_dir, options) = data_dirs(&[], false);
         assert!(swap_in(&options).is_err());
     }
 }

@@ -15,9 +15,7 @@ use super::FileContent;
 pub enum Job {
     /// Runs a tool with these arguments: one of [`Tool`], in the data directory's parent.
     Tool {
-        /// Which.
         tool: Tool,
-        /// Its arguments.
         args: Vec<String>,
         /// Added to its environment (`PGPASSFILE`).
         env: Vec<(String, String)>,
@@ -28,68 +26,67 @@ pub enum Job {
         stdout: Option<PathBuf>,
         /// Its standard input comes from this file or FIFO; absolute, in the run directory.
         stdin: Option<PathBuf>,
-        /// Longest run, ms; killed after it.
+        /// The tool is killed after this timeout.
         timeout_ms: u64,
     },
-    /// Begins a first database: the data directory is empty afterwards, and counts as empty, whatever is in it, until
-    /// [`Job::EndData`] or [`Job::SwapIn`]. What an attempt left that was not ended goes; other data are refused.
+    /// Starts initializing a database. The data directory is emptied, and counts as empty until [`Job::EndData`] or
+    /// [`Job::SwapIn`]. Leftovers of an unfinished attempt are removed. Any other data cause a refusal.
     BeginData,
-    /// The data directory counts as empty until [`Job::EndData`]: a tool is about to change it in place, and it is worth nothing if
-    /// that is interrupted.
+    /// Marks the data as unfinished, so that they count as empty until [`Job::EndData`]. A tool is about to change them in place,
+    /// and an interruption would leave them unusable.
     DoubtData,
-    /// What [`Job::BeginData`] or [`Job::DoubtData`] began is complete.
+    /// Marks the data as complete after [`Job::BeginData`] or [`Job::DoubtData`].
     EndData,
-    /// Makes an empty directory beside the data directory (`<data>.new`), for the server's user; removes an old one first.
+    /// Creates an empty `<data>.new` for the server's user, replacing an existing one.
     PrepareNew,
-    /// Removes `<data>.new`, for tools that want to make it themselves.
+    /// Removes `<data>.new`, for tools that create it themselves.
     RemoveNew,
-    /// Brings files of the new data directory to where the server's settings want them ([`crate::homes`]): those of `<data>.new` come
-    /// there with [`Job::SwapIn`], those of a first database ([`Job::BeginData`]) at once.
+    /// Moves files of the new data to the external directories that the server's parameters name ([`crate::homes`]). For
+    /// `<data>.new` this takes effect at [`Job::SwapIn`], and after [`Job::BeginData`] at once.
     Place {
-        /// Where, and which.
-        homes: Vec<Home>,
-        /// Tells only whether it could be done: before a copy of hours.
+        homes: Vec<ExternalDir>,
+        /// A dry run, to fail before a clone that takes hours.
         only_look: bool,
     },
-    /// PostgreSQL: a tool is about to copy these tablespaces, each into [`crate::homes::NEW`] within it, which is made here, empty. They take
-    /// the place of the old ones with [`Job::SwapIn`]; [`Job::PrepareNew`] and [`Job::RemoveNew`] remove them.
+    /// PostgreSQL: creates an empty [`crate::homes::NEW`] in each tablespace, for a tool to copy into. [`Job::SwapIn`] replaces
+    /// the old tablespaces with them. [`Job::PrepareNew`] and [`Job::RemoveNew`] remove them.
     ExpectSpaces {
-        /// As the server sees them.
+        /// The tablespace directories, as the server sees them.
         dirs: Vec<PathBuf>,
     },
     /// Puts `<data>.new` in place of `<data>`, which becomes `<data>.old` (an older one is removed first). Refused while the
     /// server runs. Durable when done; safe to repeat.
     SwapIn,
-    /// Puts the data of life `life` in place of `<data>`, which becomes `<data>.life-<now>`. They lie in `<data>.life-<life>`, or in
-    /// `<data>.restored`. [`super::Done::Absent`] where there are none, and nothing was changed then. Refused while the server runs.
-    /// Durable when done; safe to repeat.
+    /// Swaps in another data incarnation from `<data>.life-<life>` or `<data>.restored`. `<data>` becomes `<data>.life-<now>`. If
+    /// there is none, replies [`super::RpcReply::Absent`] and changes nothing. Refused while the server runs. Durable and
+    /// idempotent.
     TakeIn {
-        /// Whose data there are now.
+        /// The current data incarnation.
         now: u64,
-        /// Whose data there are then.
+        /// The target data incarnation.
         life: u64,
-        /// They may lie in `<data>.restored`.
+        /// Whether the data may come from `<data>.restored`.
         new: bool,
     },
-    /// Removes `<data>.old`, and the tablespaces that were put aside with it.
+    /// Removes `<data>.old` and its tablespaces.
     RemoveOld,
-    /// Removes `<data>.scratch`, where a tool may have made a server that only copies.
+    /// Removes `<data>.scratch`, the data of a temporary server that only performs a clone.
     RemoveScratch,
-    /// Tells what there is for [`Tool::InitScripts`]: [`super::Done::Found`].
+    /// Finds the inputs for [`Tool::InitScripts`]: [`super::RpcReply::Found`].
     FindScripts {
-        /// The user's scripts; as the server sees it.
+        /// The directory of the user's scripts, as the server sees it.
         folder: Option<PathBuf>,
     },
-    /// Tells whether the data directory is empty, its free space in bytes and its used space in bytes.
+    /// Reports whether the data directory is empty, and its free and used space.
     Inspect,
 }
 
-/// A directory elsewhere that holds files of a data directory.
+/// A separate directory for some of the server's files, such as redo logs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Home {
+pub struct ExternalDir {
     /// As the server sees it, or relative to the data directory.
     pub dir: PathBuf,
-    /// The names of the files; one `*` stands for anything.
+    /// File name patterns, each with at most one `*` wildcard.
     pub files: Vec<String>,
 }
 
@@ -99,47 +96,32 @@ pub struct Home {
 pub enum Tool {
     /// `mysqld --initialize-insecure …`, or a scratch `mysqld`.
     Mysqld,
-    /// `mariadbd`.
     Mariadbd,
-    /// `mariadb-install-db`.
     MariadbInstallDb,
-    /// `mariadb-backup`.
     MariadbBackup,
-    /// `mbstream`.
     Mbstream,
-    /// `mariadb-binlog`.
     MariadbBinlog,
     /// `mariadb`.
     MariadbClient,
-    /// `mariadb-dump`.
     MariadbDump,
     /// `mysql`.
     MysqlClient,
-    /// `mysqldump`.
     MysqlDump,
-    /// `pg_dump`.
     PgDump,
-    /// `pg_restore`.
     PgRestore,
-    /// `psql`.
     Psql,
-    /// `mariadb-upgrade`.
     MariadbUpgrade,
-    /// `initdb`.
     Initdb,
-    /// `pg_basebackup`.
     PgBasebackup,
-    /// `pg_rewind`.
     PgRewind,
-    /// `pg_controldata`.
     PgControldata,
-    /// `pg_upgrade`; in the run directory, for it writes where it is.
+    /// Runs in the run directory, because it writes to its working directory.
     PgUpgrade,
-    /// `bash` with a fixed program ([`crate::INIT_SCRIPTS`]): the user's own scripts of the first start. Arguments: the engine, the
-    /// folder.
+    /// `bash` with a fixed script ([`crate::INIT_SCRIPTS`]) that runs the user's init scripts. Arguments: the engine, the
+    /// directory.
     InitScripts,
-    /// `bash` with a fixed program ([`crate::COPY_BY_SQL`]): a server of MySQL's family is dumped into a new directory. Arguments: option
-    /// file for the source, option file for the new server, file with its last statements, number of the dump's arguments, these, those of
-    /// the new server.
+    /// `bash` with a fixed script ([`crate::COPY_BY_SQL`]) that dumps a MySQL or MariaDB server into a new directory. Arguments:
+    /// the source's option file, the new server's option file, a file with its final statements, the number of dump arguments,
+    /// the dump arguments, the new server's arguments.
     CopyBySql,
 }

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// How to start the server. The program is the supervisor's own (`regent supervise -- mysqld …`); the agent adds arguments.
+/// How to start the server. The binary comes from the supervisor's command line (`regent supervise -- mysqld …`), and the agent
+/// adds arguments.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Start {
     /// Appended to the supervisor's command line.
@@ -17,44 +18,43 @@ pub struct Start {
     /// Files that must be gone before the server starts, relative to the data directory, or absolute socket and lock files
     /// in the run directory (a stale lock file keeps MySQL from starting).
     pub remove: Vec<PathBuf>,
-    /// Files that only another engine's data directory has: with one of them the start is refused before anything is
-    /// written.
+    /// Files that identify another engine's data directory. If one exists, the start is refused before anything is written.
     pub foreign: Vec<PathBuf>,
-    /// The cluster's random identity: data that are known to be another cluster's are refused before anything is written.
+    /// The cluster id. Data marked as another cluster's are refused before anything is written.
     pub cluster: Option<String>,
-    /// What a killed server of this engine may have left half done.
-    pub mend: Option<Mend>,
-    /// MySQL: settings that count for nothing where people have persisted them; their others are added to `args`. A name that ends in
-    /// `*` stands for all that begin so. Empty: what is persisted is left alone.
+    /// The repair for files that a killed server of this engine may have left inconsistent.
+    pub mend: Option<StartRepair>,
+    /// MySQL: the parameters that Regent manages, for which `SET PERSIST` is ignored. Other persisted parameters are added to
+    /// `args`. A trailing `*` matches any suffix. Empty: persisted parameters are not processed.
     #[serde(default)]
     pub owned: Vec<String>,
-    /// MySQL: see [`crate::torn_relay`].
+    /// MySQL: truncate a torn relay log, see [`crate::torn_relay`].
     #[serde(default)]
     pub cut_relay_log: bool,
-    /// MySQL: what the member holds that has taken over from this one: see [`crate::binlog`].
+    /// MySQL: the successor's GTID set, for truncating the binlog. See [`crate::binlog`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<String>,
-    /// MariaDB: the same. The reply may be [`super::Done::Undecided`]; an older supervisor starts the server as it is.
+    /// The MariaDB equivalent of `successor`. The reply may be [`super::RpcReply::Undecided`]. An older supervisor ignores it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replaced: Option<Box<Replaced>>,
+    pub replaced: Option<Box<FormerPrimary>>,
 }
 
-/// What decides whether a former primary of MariaDB gives up the end of its log.
+/// The inputs for truncating the binlog of a former MariaDB primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replaced {
+pub struct FormerPrimary {
     /// Its `server_id`.
     pub server: u32,
-    /// The newest number of that server's that the successor holds, in domain 0.
+    /// The highest sequence number of this server that the successor has, in domain 0.
     pub successor_holds: u64,
-    /// File and offset of the log at which the engine's last commit ends, as the engine says itself.
+    /// The binlog file and end offset of the last commit, as InnoDB reports it.
     pub committed: Option<(String, u64)>,
 }
 
-/// Files that are put in order before a server starts.
+/// The files to repair before a server starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Mend {
-    /// PostgreSQL: see [`super::Ask::MendWal`].
+pub enum StartRepair {
+    /// PostgreSQL: see [`super::Rpc::MendWal`].
     Wal,
     /// MariaDB: see [`crate::relay`].
     RelayLogs,
@@ -65,6 +65,5 @@ pub enum Mend {
 pub struct FileContent {
     /// Relative to the data directory.
     pub path: PathBuf,
-    /// Its text.
     pub text: String,
 }

@@ -11,7 +11,7 @@ use crate::protocol::Expiry;
 /// A deadline further ahead than this was not read from this machine's clocks.
 const AHEAD_MAX: Duration = Duration::from_secs(3600);
 
-/// What a request to arm carries.
+/// The parameters of a request to arm the switch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Arm {
     pub(crate) epoch: u64,
@@ -28,7 +28,7 @@ pub(crate) struct Suspension {
     pub(crate) confirmed: bool,
 }
 
-/// What the main loop asks about.
+/// The switch's state, shared with the main loop.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct State {
     pub(crate) armed: Option<Arm>,
@@ -37,13 +37,11 @@ pub(crate) struct State {
     pub(crate) newest: u64,
     /// The newest epoch that it fired for.
     pub(crate) fired: Option<u64>,
-    /// It has fired, and the main loop has not seen it yet.
-    pub(crate) unseen: bool,
+    /// The switch has fired, and the main loop has not handled that yet.
+    pub(crate) newly_fired: bool,
     /// The server's process group.
     pub(super) group: Option<Pid>,
 }
-
-// === impl Arm ===
 
 impl Arm {
     /// How long before the deadline fencing starts. A suspension leaves time for a kill in case it fails.
@@ -52,12 +50,10 @@ impl Arm {
     }
 }
 
-// === impl State ===
-
 impl State {
-    /// The rules of [`crate::protocol::Ask::Arm`].
+    /// The rules of [`crate::protocol::Rpc::Arm`].
     pub(super) fn arm(&mut self, new: Arm, now: Clocks) -> Result<(), Error> {
-        let refuse = |why: String| Err(Error::Refused(why));
+        let refuse = |reason: String| Err(Error::Refused(reason));
         if new.epoch < self.newest {
             return refuse(format!("epoch {} is older than {}, the newest known here", new.epoch, self.newest));
         }
@@ -145,14 +141,14 @@ mod tests {
     }
 
     #[test]
-    fn a_spent_epoch_is_never_armed_again() {
+    fn fenced_epoch_is_never_armed_again() {
         let mut state = State { newest: 5, fired: Some(5), ..State::default() };
         assert!(state.arm(arm(5, 1000), NOW).is_err());
         assert!(state.arm(arm(6, 1000), NOW).is_ok());
     }
 
     #[test]
-    fn a_deadline_that_is_over_or_absurd_is_refused() {
+    fn expired_or_implausible_deadline_is_refused() {
         let mut state = State::default();
         assert!(state.arm(arm(1, 0), NOW).is_err());
         assert!(state.arm(arm(1, 100), NOW).is_err(), "the kill budget alone takes all the time that is left");

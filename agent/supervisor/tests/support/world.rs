@@ -10,59 +10,58 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use regent_supervisor::protocol::{Ask, Done, Event, Exited, Expiry, Hello, PROTOCOL_VERSION, Request, Start};
+use regent_supervisor::protocol::{Event, Exited, Expiry, Hello, PROTOCOL_VERSION, Request, Rpc, RpcReply, Start};
 use regent_testkit::assert_in_time;
 
-/// Longest wait for anything.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Of tests that wait for the kill: it begins two seconds after arming, and a busy machine has ten for it.
+/// For tests that wait for the kill. It starts 2 s after arming, which leaves a busy machine 10 s.
 pub const DEADLINE: Duration = Duration::from_secs(12);
 pub const BUDGET_MS: u64 = 10_000;
 
-/// A server that forks, double-forks, leaves its session and ignores SIGTERM. Each process leaves its mark in its arguments.
-pub const STUBBORN: &str = "trap '' TERM INT QUIT HUP\n\
+/// A server that forks, double-forks, leaves its session and ignores SIGTERM. Each process has the test's marker in its arguments.
+pub const EVASIVE_SERVER: &str = "trap '' TERM INT QUIT HUP\n\
     sleep 3001.$1 &\n\
     (setsid sh -c \"trap '' TERM; sleep 3002.$1 & sleep 3003.$1\" &)\n\
     setsid sh -c \"trap '' TERM; while :; do sleep 3004.$1; done\" &\n\
     echo ready >&2\n\
     while :; do sleep 3005.$1; done\n";
 
-pub struct World {
+pub struct TestEnv {
     pub dir: tempfile::TempDir,
     pub supervisor: Child,
     pub namespace: &'static str,
-    pub mark: String,
+    pub marker: String,
 }
 
 pub struct Agent {
     stream: UnixStream,
     lines: BufReader<UnixStream>,
-    next: u64,
+    last_id: u64,
     pub events: Vec<Event>,
     pub hello: Hello,
 }
 
-/// Every test runs with a namespace and without.
-pub fn both(test: impl Fn(&'static str)) {
+/// Runs a test with and without a PID namespace.
+pub fn in_both_modes(test: impl Fn(&'static str)) {
     for namespace in ["auto", "never"] {
         test(namespace);
     }
 }
 
-impl World {
+impl TestEnv {
     pub fn new(namespace: &'static str, script: &str) -> Self {
         let dir = tempfile::Builder::new().prefix("supervisor-").tempdir().unwrap();
         fs::create_dir_all(dir.path().join("home/data")).unwrap();
         fs::create_dir_all(dir.path().join("run")).unwrap();
-        let program = dir.path().join("fake-server");
-        fs::write(&program, format!("#!/bin/sh\n{script}")).unwrap();
-        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-        // Digits, because `sleep` reads it as a fraction; long, because processes are found and killed by it.
+        let binary = dir.path().join("fake-server");
+        fs::write(&binary, format!("#!/bin/sh\n{script}")).unwrap();
+        fs::set_permissions(&binary, fs::Permissions::from_mode(0o755)).unwrap();
+        // Digits, because `sleep` parses the marker as a fraction. Long, because processes are found and killed by it.
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_nanos();
-        let mark = format!("{now:020}{:08}", std::process::id());
-        let supervisor = spawn(dir.path(), namespace, &mark);
-        Self { dir, supervisor, namespace, mark }
+        let marker = format!("{now:020}{:08}", std::process::id());
+        let supervisor = spawn(dir.path(), namespace, &marker);
+        Self { dir, supervisor, namespace, marker }
     }
 
     pub fn home(&self) -> PathBuf {
@@ -84,12 +83,12 @@ impl World {
     }
 
     pub fn restart_supervisor(&mut self) {
-        self.supervisor = spawn(self.dir.path(), self.namespace, &self.mark);
+        self.supervisor = spawn(self.dir.path(), self.namespace, &self.marker);
     }
 
     /// Processes of the server that are alive.
     pub fn alive(&self) -> Vec<String> {
-        processes_with(&self.mark)
+        processes_with(&self.marker)
     }
 
     pub fn wait_until_alive(&self, count: usize) {
@@ -97,7 +96,7 @@ impl World {
     }
 }
 
-impl Drop for World {
+impl Drop for TestEnv {
     fn drop(&mut self) {
         let _ = self.supervisor.kill();
         let _ = self.supervisor.wait();
@@ -118,21 +117,21 @@ pub fn command(dir: &Path, namespace: &str) -> Command {
     command.arg("--data-dir").arg(dir.join("home/data"));
     command.arg("--run-dir").arg(dir.join("run"));
     command.args(["--namespace", namespace]);
-    // The pod's own clients have these.
+    // A pod sets these for its own clients.
     command.stdin(Stdio::null()).envs([("PGPASSWORD", "of another account"), ("MYSQL_HOST", "elsewhere")]);
     command
 }
 
-fn spawn(dir: &Path, namespace: &str, mark: &str) -> Child {
+fn spawn(dir: &Path, namespace: &str, marker: &str) -> Child {
     let mut command = command(dir, namespace);
-    command.arg("--").arg(dir.join("fake-server")).arg(mark);
+    command.arg("--").arg(dir.join("fake-server")).arg(marker);
     command.stdout(Stdio::null()).stderr(fs::File::options().append(true).create(true).open(dir.join("log")).unwrap());
     command.spawn().unwrap()
 }
 
-/// `pid arguments` of every living shell or sleep that carries the mark: nothing but what the fake server has started.
-pub fn processes_with(mark: &str) -> Vec<String> {
-    assert!(mark.len() >= 28, "a short mark would find processes of others");
+/// `pid arguments` of each live shell or sleep with the marker, which are exactly the fake server's processes.
+pub fn processes_with(marker: &str) -> Vec<String> {
+    assert!(marker.len() >= 28, "a short mark would find processes of others");
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc").unwrap().filter_map(Result::ok) {
         let Ok(pid) = entry.file_name().to_string_lossy().parse::<u32>() else { continue };
@@ -141,17 +140,17 @@ pub fn processes_with(mark: &str) -> Vec<String> {
         let (line, name, stat) = (read("cmdline").replace('\0', " "), read("comm"), read("stat"));
         let is_dead = stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with(['Z', 'X']));
         let is_ours = matches!(name.trim_end(), "sh" | "dash" | "bash" | "sleep" | "fake-server");
-        if !is_dead && is_ours && line.contains(mark) {
+        if !is_dead && is_ours && line.contains(marker) {
             found.push(format!("{pid} {line}"));
         }
     }
     found
 }
 
-pub fn wait_for(what: &str, mut is_true: impl FnMut() -> bool) {
-    let until = Instant::now() + PATIENCE;
-    while !is_true() {
-        assert_in_time!(Instant::now() < until, "waited in vain for {what}");
+pub fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition() {
+        assert_in_time!(Instant::now() < deadline, "waited in vain for {what}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }
@@ -166,40 +165,40 @@ impl Agent {
         agent.unwrap()
     }
 
-    /// `None`: nobody listens yet, or one that was just killed took the connection.
+    /// `None` if no supervisor listens yet, or one that was just killed accepted the connection.
     fn try_connect(socket: &Path) -> Option<Self> {
         Self::greet(UnixStream::connect(socket).ok()?)
     }
 
-    /// `None`: whoever is behind the connection closes it.
+    /// Sends a hello. `None` if the peer closes the connection.
     pub fn greet(stream: UnixStream) -> Option<Self> {
         Self::greet_with(stream, String::new())
     }
 
-    /// The same with the pass that the agent of a pod shows.
-    pub fn greet_with(mut stream: UnixStream, pass: String) -> Option<Self> {
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    /// The same with the token that the agent presents in a pod.
+    pub fn greet_with(mut stream: UnixStream, token: String) -> Option<Self> {
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut lines = BufReader::new(stream.try_clone().unwrap());
-        let hello = Request { id: 0, what: Ask::Hello { version: PROTOCOL_VERSION, pass } };
+        let hello = Request { id: 0, what: Rpc::Hello { version: PROTOCOL_VERSION, pass: token } };
         stream.write_all((serde_json::to_string(&hello).unwrap() + "\n").as_bytes()).ok()?;
         let mut line = String::new();
         if lines.read_line(&mut line).ok()? == 0 {
             return None;
         }
         match serde_json::from_str(&line).unwrap() {
-            Event::Reply { id: 0, result: Ok(Done::Hello(hello)) } => {
-                Some(Self { stream, lines, next: 0, events: vec![], hello })
+            Event::Reply { id: 0, result: Ok(RpcReply::Hello(hello)) } => {
+                Some(Self { stream, lines, last_id: 0, events: vec![], hello })
             }
             other => panic!("hello was answered by {other:?}"),
         }
     }
 
-    pub fn send(&mut self, what: Ask) -> u64 {
-        self.next += 1;
-        let mut line = serde_json::to_vec(&Request { id: self.next, what }).unwrap();
+    pub fn send(&mut self, what: Rpc) -> u64 {
+        self.last_id += 1;
+        let mut line = serde_json::to_vec(&Request { id: self.last_id, what }).unwrap();
         line.push(b'\n');
         self.stream.write_all(&line).unwrap();
-        self.next
+        self.last_id
     }
 
     pub fn receive(&mut self) -> Event {
@@ -208,7 +207,7 @@ impl Agent {
         serde_json::from_str(&line).unwrap()
     }
 
-    pub fn reply(&mut self, wanted: u64) -> Result<Done, String> {
+    pub fn reply(&mut self, wanted: u64) -> Result<RpcReply, String> {
         loop {
             match self.receive() {
                 Event::Reply { id, result } if id == wanted => return result.map_err(|refusal| refusal.words),
@@ -217,27 +216,27 @@ impl Agent {
         }
     }
 
-    pub fn ask(&mut self, what: Ask) -> Result<Done, String> {
+    pub fn call(&mut self, what: Rpc) -> Result<RpcReply, String> {
         let id = self.send(what);
         self.reply(id)
     }
 
     pub fn start(&mut self) -> u64 {
-        match self.ask(Ask::Start(Start::default())) {
-            Ok(Done::Started { run, .. }) => run,
+        match self.call(Rpc::Start(Start::default())) {
+            Ok(RpcReply::Started { run, .. }) => run,
             other => panic!("start was answered by {other:?}"),
         }
     }
 
-    pub fn arm(&mut self, epoch: u64, after: Duration, budget_ms: u64) -> Result<Done, String> {
-        self.arm_to(Expiry::Kill, epoch, after, budget_ms)
+    pub fn arm(&mut self, epoch: u64, after: Duration, budget_ms: u64) -> Result<RpcReply, String> {
+        self.arm_with(Expiry::Kill, epoch, after, budget_ms)
     }
 
-    pub fn arm_to(&mut self, expiry: Expiry, epoch: u64, after: Duration, budget_ms: u64) -> Result<Done, String> {
+    pub fn arm_with(&mut self, expiry: Expiry, epoch: u64, after: Duration, budget_ms: u64) -> Result<RpcReply, String> {
         let (boot_ns, raw_ns) = regent_supervisor::now_ns();
         let ns = u64::try_from(after.as_nanos()).unwrap();
         let nonce = self.hello.nonce;
-        self.ask(Ask::Arm { nonce, epoch, boot_ns: boot_ns + ns, raw_ns: raw_ns + ns, kill_budget_ms: budget_ms, expiry })
+        self.call(Rpc::Arm { nonce, epoch, boot_ns: boot_ns + ns, raw_ns: raw_ns + ns, kill_budget_ms: budget_ms, expiry })
     }
 
     pub fn exited(&mut self) -> Exited {

@@ -1,4 +1,4 @@
-//! Named pipes to and from the database's tools. They lie in a directory of the server's user, who can replace them.
+//! Named pipes to and from the database's tools. The server's user owns their directory and can replace them.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -16,13 +16,13 @@ pub fn create_fifo(path: &Path) -> io::Result<()> {
     let directory = metadata(name.as_ref().with_file_name("."))?;
     rustix::fs::mknodat(CWD, name.as_ref(), FileType::Fifo, Mode::from_raw_mode(0o600), 0)?;
     match rustix::process::geteuid().as_raw() {
-        own if own == directory.uid() => Ok(()),
+        uid if uid == directory.uid() => Ok(()),
         0 => std::os::unix::fs::chown(pin_fifo(path)?, Some(directory.uid()), Some(directory.gid())),
         _ => std::fs::set_permissions(pin_fifo(path)?, Permissions::from_mode(0o660)),
     }
 }
 
-/// Opens a FIFO in non-blocking mode. Refuses anything else, and a link.
+/// Opens a FIFO in non-blocking mode. Refuses any other file type, including a symlink.
 pub fn open_fifo(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
     options.custom_flags(OFlags::NONBLOCK.bits().cast_signed()).open(pin_fifo(path)?)
 }

@@ -33,13 +33,11 @@ impl OpenOptions {
         Self::default()
     }
 
-    /// Opens for reading.
     pub fn read(&mut self, read: bool) -> &mut Self {
         self.read = read;
         self
     }
 
-    /// Opens for writing.
     pub fn write(&mut self, write: bool) -> &mut Self {
         self.write = write;
         self
@@ -77,14 +75,13 @@ impl OpenOptions {
         self
     }
 
-    /// Opens `path` with these options.
     pub fn open(&self, path: impl AsRef<Path>) -> io::Result<File> {
         let path = path.as_ref();
         if !needs_guard(path) {
             return self.open_with(path, self.flags);
         }
         match self.open_guarded(path) {
-            // Another thread has created it since the lookup.
+            // Another thread has created the file since the lookup.
             Err(error) if error.kind() == ErrorKind::AlreadyExists && !self.flags.contains(OFlags::EXCL) => {
                 self.open_guarded(path)
             }

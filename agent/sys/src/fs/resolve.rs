@@ -14,7 +14,7 @@ use rustix::io::Errno;
 
 use super::trust::{self, Author};
 
-/// The kernel's limit for one path.
+/// The kernel's limit on symlinks in one path.
 const LINKS_MAX: u32 = 40;
 
 /// A path that no other user can redirect. It is valid in this process, until it is dropped.
@@ -30,7 +30,7 @@ pub(super) struct Handle {
     pub(super) metadata: Metadata,
 }
 
-/// A name in a directory, and the file that has it.
+/// A name in a directory, and its file if one exists.
 pub(super) struct Entry {
     pub(super) directory: Handle,
     name: OsString,
@@ -44,8 +44,8 @@ pub(super) enum LastLink {
     Keep,
 }
 
-/// Another user's link that has not led to that user's files yet.
-struct Unproven {
+/// Another user's symlink that has not yet been shown to lead to that user's own files.
+struct UnverifiedLink {
     name: OsString,
     author: Author,
 }
@@ -66,20 +66,20 @@ pub(super) fn pin_name(path: &Path) -> io::Result<Pinned> {
     Ok(if needs_guard(path) { resolve(path, LastLink::Keep)?.pin_name() } else { Pinned::unguarded(path) })
 }
 
-/// The links in `/proc` are the kernel's, and their text is not a path.
+/// The kernel controls the links in `/proc`, and their text is not a path.
 pub(super) fn needs_guard(path: &Path) -> bool {
     !path.starts_with("/proc") && super::is_root()
 }
 
 pub(super) fn resolve(path: &Path, last: LastLink) -> io::Result<Entry> {
     let start = Handle::open(CWD, OsStr::new(if path.is_absolute() { "/" } else { "." }))?;
-    let (entry, unproven) = walk(start, path, last, &mut 0)?;
-    unproven.first().map_or(Ok(entry), |link| Err(link.refusal()))
+    let (entry, unverified) = walk(start, path, last, &mut 0)?;
+    unverified.first().map_or(Ok(entry), |link| Err(link.refusal()))
 }
 
-/// A link is proven by its target or a later component of `path`, never by what its own text passes through.
-fn walk(start: Handle, path: &Path, last: LastLink, links: &mut u32) -> io::Result<(Entry, Vec<Unproven>)> {
-    let (mut directory, mut unproven, mut names) = (start, Vec::new(), path.iter().peekable());
+/// Only a link's target or a later component of `path` can verify it, never a directory that the link's text passes through.
+fn walk(start: Handle, path: &Path, last: LastLink, links: &mut u32) -> io::Result<(Entry, Vec<UnverifiedLink>)> {
+    let (mut directory, mut unverified, mut names) = (start, Vec::new(), path.iter().peekable());
     while let Some(name) = names.next() {
         let is_last = names.peek().is_none();
         let mut entry = Entry::look_up(directory, name)?;
@@ -92,31 +92,32 @@ fn walk(start: Handle, path: &Path, last: LastLink, links: &mut u32) -> io::Resu
             let author = Author::of_link(&entry.directory.metadata, &link.metadata);
             let text = rustix::fs::readlinkat(&link.file, "", Vec::new())?;
             let (end, nested) = walk(entry.directory, OsStr::from_bytes(text.as_bytes()).as_ref(), LastLink::Follow, links)?;
-            unproven.extend(author.map(|author| Unproven { name: name.to_owned(), author }).into_iter().chain(nested));
+            unverified.extend(author.map(|author| UnverifiedLink { name: name.to_owned(), author }).into_iter().chain(nested));
             entry = end;
         }
         if let Some(target) = &entry.target {
-            unproven.retain(|link| !link.author.owns(&target.metadata));
+            unverified.retain(|link| !link.author.owns(&target.metadata));
         }
         if is_last {
-            return Ok((entry, unproven));
+            return Ok((entry, unverified));
         }
-        directory = entry.target.ok_or_else(|| unproven.first().map_or_else(|| Errno::NOENT.into(), Unproven::refusal))?;
+        directory =
+            entry.target.ok_or_else(|| unverified.first().map_or_else(|| Errno::NOENT.into(), UnverifiedLink::refusal))?;
     }
     Err(Errno::NOENT.into())
 }
 
-impl Unproven {
+impl UnverifiedLink {
     fn refusal(&self) -> io::Error {
-        let why = "another user controls it and does not own its target. Remove the link, or configure the real path";
-        trust::refusal(&format!("root does not follow the link {:?}: {why}", self.name))
+        let reason = "another user controls it and does not own its target. Remove the link, or configure the real path";
+        trust::refusal(&format!("root does not follow the link {:?}: {reason}", self.name))
     }
 }
 
 impl Handle {
     fn open(directory: impl AsFd, name: &OsStr) -> io::Result<Self> {
-        let open = |more: OFlags| {
-            rustix::fs::openat(&directory, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC | more, Mode::empty())
+        let open = |flags: OFlags| {
+            rustix::fs::openat(&directory, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC | flags, Mode::empty())
         };
         // Only `O_DIRECTORY` triggers an automount.
         let file = File::from(match open(OFlags::DIRECTORY) {

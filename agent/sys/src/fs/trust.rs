@@ -1,4 +1,4 @@
-//! Decides by owners and modes where another user's links and paths may lead root.
+//! Decides from owners and modes which of another user's links and paths root may follow.
 
 use std::fs::Metadata;
 use std::io::{self, ErrorKind};
@@ -37,7 +37,7 @@ impl Author {
         (file.uid() != 0).then(|| Self::User { uid: file.uid(), gid: file.gid() })
     }
 
-    /// A directory of root's counts if the author's group may write it, as is common for the root of a volume.
+    /// A root-owned directory also counts if the author's group may write it, as is common for the root of a volume.
     pub(super) fn owns(self, file: &Metadata) -> bool {
         let is_for_group =
             file.is_dir() && file.uid() == 0 && file.gid() != 0 && file.mode() & (GROUP_WRITE | STICKY) == GROUP_WRITE;
@@ -64,13 +64,13 @@ pub(super) fn check_hard_link(directory: &Metadata, file: &Metadata) -> io::Resu
 
 /// Resolves `path`, which a file or link in `directory` names. Root accepts it only if it stays in that directory, or leads to
 /// files of the directory's user. The error does not quote it.
-pub fn named_in(directory: &Path, path: impl AsRef<Path>) -> io::Result<PathBuf> {
+pub fn resolve_untrusted(directory: &Path, path: impl AsRef<Path>) -> io::Result<PathBuf> {
     let path = directory.join(path);
     let author = if is_root() { Author::of_files_in(&metadata(pin(directory)?)?) } else { None };
     let Some(author) = author else { return Ok(path) };
     // Without `..`, only a link can lead out of what is checked here, and each later use checks links again.
     let path = normalize(&std::path::absolute(path)?);
-    let existing = path.ancestors().find(|above| above.exists()).unwrap_or(&path);
+    let existing = path.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(&path);
     if path.starts_with(directory) || (!path.starts_with("/proc") && author.owns(&metadata(pin(existing)?)?)) {
         return Ok(path);
     }
@@ -89,6 +89,6 @@ pub fn normalize(path: &Path) -> PathBuf {
     })
 }
 
-pub(super) fn refusal(why: &str) -> io::Error {
-    io::Error::new(ErrorKind::PermissionDenied, why)
+pub(super) fn refusal(reason: &str) -> io::Error {
+    io::Error::new(ErrorKind::PermissionDenied, reason)
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
 
-/// Seconds: the smallest that Patroni accepts. It waits this long for a leader that is silent.
+/// The minimum that Patroni accepts, in seconds. It waits this long for an unreachable leader.
 const TTL: u32 = 20;
 /// Seconds: the smallest that Patroni accepts.
 const LOOP_WAIT: u32 = 1;
@@ -20,20 +20,18 @@ const SYNCHRONOUS_MODE: &str = "quorum";
 pub(super) struct Ports {
     pub(super) postgres: u16,
     pub(super) rest: u16,
-    store: u16,
-    store_peer: u16,
+    etcd: u16,
+    etcd_peer: u16,
 }
-
-// === impl Ports ===
 
 impl Ports {
     /// From four free ports.
     pub(super) fn of(free: &[u16]) -> Self {
-        Self { postgres: free[0], rest: free[1], store: free[2], store_peer: free[3] }
+        Self { postgres: free[0], rest: free[1], etcd: free[2], etcd_peer: free[3] }
     }
 }
 
-/// What decides how fast it is, for people.
+/// Describes the settings that determine failover speed.
 pub(super) fn summary() -> String {
     format!(
         "ttl {TTL}, loop_wait {LOOP_WAIT}, retry_timeout {RETRY_TIMEOUT}, primary_start_timeout 0, \
@@ -44,9 +42,9 @@ pub(super) fn summary() -> String {
 /// The command line of one member of etcd.
 pub(super) fn etcd(all: &[Ports], index: usize) -> Vec<String> {
     let own = &all[index];
-    let (client, peer) = (url(own.store), url(own.store_peer));
+    let (client, peer) = (url(own.etcd), url(own.etcd_peer));
     let cluster: Vec<String> =
-        all.iter().enumerate().map(|(other, ports)| format!("e{}={}", other + 1, url(ports.store_peer))).collect();
+        all.iter().enumerate().map(|(other, ports)| format!("e{}={}", other + 1, url(ports.etcd_peer))).collect();
     vec![
         "/usr/bin/etcd".to_owned(),
         format!("--name=e{}", index + 1),
@@ -61,7 +59,7 @@ pub(super) fn etcd(all: &[Ports], index: usize) -> Vec<String> {
     ]
 }
 
-/// Writes the settings file of one Patroni; its command line.
+/// Writes one member's Patroni configuration and returns its command line.
 pub(super) fn patroni(dir: &Path, all: &[Ports], index: usize) -> Result<Vec<String>> {
     let path = dir.join("patroni.yml");
     // JSON is YAML.
@@ -74,7 +72,7 @@ pub(super) fn patroni(dir: &Path, all: &[Ports], index: usize) -> Result<Vec<Str
 
 fn settings(all: &[Ports], index: usize) -> Value {
     let own = &all[index];
-    let hosts: Vec<String> = all.iter().map(|ports| address(ports.store)).collect();
+    let hosts: Vec<String> = all.iter().map(|ports| address(ports.etcd)).collect();
     json!({
         "scope": "peer",
         "name": format!("m{}", index + 1),
@@ -102,7 +100,7 @@ fn settings(all: &[Ports], index: usize) -> Value {
                 "replication": { "username": "replicator", "password": "replicator" },
             },
             "pg_hba": ["local all all trust", "host all all 127.0.0.1/32 trust", "host replication all 127.0.0.1/32 trust"],
-            // The same memory as Regent's servers; the retry interval spares it the five seconds that a promotion can sleep.
+            // The same memory as Regent's servers. The short retry interval avoids a sleep of up to 5 seconds during promotion.
             "parameters": {
                 "shared_buffers": "64MB", "wal_retrieve_retry_interval": "100ms", "unix_socket_directories": "/regent",
             },
@@ -123,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_settings_keep_patronis_own_rule() {
+    fn ttl_covers_loop_wait_and_two_retries() {
         let summary = summary();
         let value = |name: &str| -> u32 {
             let rest = summary.split_once(&format!("{name} ")).expect("named").1;
@@ -133,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn every_member_knows_the_whole_store() {
+    fn every_member_lists_all_etcd_nodes() {
         let all: Vec<Ports> = [[1, 2, 3, 4], [5, 6, 7, 8], [9, 10, 11, 12]].iter().map(|free| Ports::of(free)).collect();
         let settings = settings(&all, 1);
         assert_eq!(settings["etcd3"]["hosts"], json!(["127.0.0.1:3", "127.0.0.1:7", "127.0.0.1:11"]));

@@ -1,4 +1,4 @@
-//! A state in one line, for a trace.
+//! Formats a state as one line of a counterexample trace.
 
 use std::fmt::Write as _;
 
@@ -6,24 +6,28 @@ use super::state::{Data, History, Server, Set};
 use crate::explore::letter;
 use crate::options::Bounds;
 
-/// What matters to follow a trace.
 pub(super) fn describe(state: &Data, bounds: &Bounds) -> String {
     let mut line = String::new();
-    for (name, member) in (0..).zip(&state.members[..bounds.databases()]) {
-        let _ = write!(line, "{}[{}] {}", letter(name), writes(member.history), server(member.server));
+    for (index, member) in (0..).zip(&state.members[..bounds.databases()]) {
+        let _ = write!(line, "{}[{}] {}", letter(index), writes(member.history), server(member.server));
         if member.record.frozen > 0 {
             let _ = write!(line, " (frozen for {})", member.record.frozen);
         }
-        if member.forgot {
+        if member.lost_writes {
             line.push_str(" (has forgotten)");
         }
         line.push_str("; ");
     }
-    let agreed = &state.agreed;
-    let mode = if agreed.sync { "Sync" } else { "Degraded" };
-    let _ = write!(line, "epoch {} of {}, {mode} {}", agreed.epoch, letter(agreed.primary), names(agreed.set));
-    let _ =
-        write!(line, " v{} floor [{}]; acknowledged [{}]", agreed.version, writes(agreed.floor), writes(state.acked_by(u8::MAX)));
+    let raft = &state.raft;
+    let mode = if raft.sync { "Sync" } else { "Degraded" };
+    let _ = write!(line, "epoch {} of {}, {mode} {}", raft.epoch, letter(raft.primary), names(raft.set));
+    let _ = write!(
+        line,
+        " v{} floor [{}]; acknowledged [{}]",
+        raft.version,
+        writes(raft.min_position),
+        writes(state.acked_up_to(u8::MAX))
+    );
     line
 }
 
@@ -34,8 +38,8 @@ fn server(server: Server) -> String {
         Server::Following { primary, acknowledges: true } => format!("follows {} and acknowledges", letter(primary)),
         Server::Following { primary, .. } => format!("follows {}", letter(primary)),
         Server::Granted { epoch, .. } => format!("has the lease of {epoch}"),
-        Server::Live { epoch, waits: true } => format!("OPEN in {epoch}"),
-        Server::Live { epoch, .. } => format!("OPEN in {epoch}, waits for nobody"),
+        Server::Writable { epoch, waits: true } => format!("OPEN in {epoch}"),
+        Server::Writable { epoch, .. } => format!("OPEN in {epoch}, waits for nobody"),
     }
 }
 

@@ -1,48 +1,47 @@
-//! The member that serves: writes, and the sync set.
+//! Actions of the primary: writes and sync set changes. The *sync rule* is the server's wait for replica acknowledgements.
 //!
 //! ```text
-//!   loosening:   commit to Raft ──► release on the server
-//!   tightening:  rule and locks on the server ──► in force ──► commit to Raft, with the floor
+//!   loosening:   commit to Raft ──► release the waiting commits on the server
+//!   tightening:  set sync rule, lock replicas out ──► in effect ──► commit to Raft, with the minimum promotion position
 //! ```
 
-use super::state::{Data, MEMBERS_MAX, Member, Next, Server, Set, SetSync, bit};
+use super::state::{Data, MEMBERS_MAX, Member, Server, Set, SetSync, SyncStep, bit};
 use super::{DataModel, Steps};
-use crate::explore::{Step, What};
+use crate::explore::{Label, Step};
 use crate::safeguard::Safeguard;
 
-// === impl DataModel: the primary ===
-
 impl DataModel {
-    pub(super) fn serve(&self, state: &Data, member: usize, steps: &mut Steps) {
-        self.open(state, member, steps);
-        let Server::Live { epoch, waits } = state.members[member].server else { return };
+    pub(super) fn primary_steps(&self, state: &Data, member: usize, steps: &mut Steps) {
+        self.allow_writes(state, member, steps);
+        let Server::Writable { epoch, waits } = state.members[member].server else { return };
         self.write(state, member, steps);
-        if state.agreed.epoch != epoch || state.agreed.version >= self.bounds.versions {
+        if state.raft.epoch != epoch || state.raft.version >= self.bounds.versions {
             self.release(state, member, epoch, steps);
             return;
         }
-        let answered = !state.proposals.iter().flatten().any(|change| usize::from(change.by) == member && change.mine);
-        let free = answered || !self.safeguards.has(Safeguard::OneActAtATime);
-        if free {
+        let none_pending =
+            !state.proposals.iter().flatten().any(|change| usize::from(change.proposer) == member && change.awaited);
+        let may_act = none_pending || !self.safeguards.has(Safeguard::OneChangeAtATime);
+        if may_act {
             self.degrade(state, member, epoch, steps);
             self.release(state, member, epoch, steps);
             self.evict(state, member, epoch, waits, steps);
-            self.include(state, member, steps);
+            self.readmit(state, member, steps);
             self.tighten(state, member, epoch, waits, steps);
-            self.prove(state, member, epoch, waits, steps);
+            self.propose_sync(state, member, epoch, waits, steps);
             self.pass_barrier(state, member, epoch, steps);
         }
     }
 
-    /// The wait for replicas is in force before writes open.
-    fn open(&self, state: &Data, member: usize, steps: &mut Steps) {
+    /// The sync rule takes effect before the server becomes writable.
+    fn allow_writes(&self, state: &Data, member: usize, steps: &mut Steps) {
         let Server::Granted { epoch, waits } = state.members[member].server else { return };
         let mut next = *state;
-        let waits = waits && self.safeguards.has(Safeguard::RuleBeforeOpen);
-        let you = &mut next.members[member];
-        (you.server, you.step, you.excluded) = (Server::Live { epoch, waits }, Next::Idle, 0);
-        self.sync(you);
-        steps.push(Step { what: What::new("{m} opens for writes in epoch {n}", member, epoch), fault: false, next });
+        let waits = waits && self.safeguards.has(Safeguard::RuleBeforeWrites);
+        let updated = &mut next.members[member];
+        (updated.server, updated.step, updated.excluded) = (Server::Writable { epoch, waits }, SyncStep::Idle, 0);
+        self.flush(updated);
+        steps.push(Step { label: Label::new("{m} opens for writes in epoch {n}", member, epoch), fault: false, next });
     }
 
     fn write(&self, state: &Data, member: usize, steps: &mut Steps) {
@@ -52,60 +51,60 @@ impl DataModel {
         }
         let mut next = *state;
         next.members[member].history |= 1 << number;
-        self.sync(&mut next.members[member]);
+        self.flush(&mut next.members[member]);
         next.written += 1;
-        steps.push(Step { what: What::new("a client writes {n} on {m}", member, number + 1), fault: true, next });
+        steps.push(Step { label: Label::new("a client writes {n} on {m}", member, number + 1), fault: true, next });
     }
 
     /// Too few replicas can acknowledge: `Degraded` is committed first, then the wait is released.
     fn degrade(&self, state: &Data, member: usize, epoch: u8, steps: &mut Steps) {
-        let me = &state.members[member];
-        if !state.agreed.sync
-            || !matches!(me.step, Next::Idle | Next::Barrier)
-            || me.server == (Server::Live { epoch, waits: false })
+        let current = &state.members[member];
+        if !state.raft.sync
+            || !matches!(current.step, SyncStep::Idle | SyncStep::Barrier)
+            || current.server == (Server::Writable { epoch, waits: false })
         {
             return;
         }
-        let change = self.change(state, member, epoch, false, state.agreed.set, None, true);
+        let change = self.change(state, member, epoch, false, state.raft.set, None, true);
         let mut next = *state;
         if propose(&mut next, change) {
             if !self.safeguards.has(Safeguard::CommitThenRelease) {
-                next.members[member].server = Server::Live { epoch, waits: false };
+                next.members[member].server = Server::Writable { epoch, waits: false };
             }
-            steps.push(Step { what: What::new("{m} proposes Degraded", member, 0), fault: false, next });
+            steps.push(Step { label: Label::new("{m} proposes Degraded", member, 0), fault: false, next });
         }
     }
 
-    /// Only after a `Degraded` that this agent has proposed, after all its other proposals.
+    /// Releases waiting commits, but only after a `Degraded` that was this agent's own latest proposal.
     fn release(&self, state: &Data, member: usize, epoch: u8, steps: &mut Steps) {
-        let me = &state.members[member];
-        let says_so = !state.agreed.sync && !self.safeguards.has(Safeguard::OwnDegradedCommit);
-        if me.server != (Server::Live { epoch, waits: true }) || !(me.step == Next::Release || says_so) {
+        let current = &state.members[member];
+        let is_degraded = !state.raft.sync && !self.safeguards.has(Safeguard::OwnDegradedCommit);
+        if current.server != (Server::Writable { epoch, waits: true }) || !(current.step == SyncStep::Release || is_degraded) {
             return;
         }
         let mut next = *state;
-        let you = &mut next.members[member];
-        (you.server, you.step) = (Server::Live { epoch, waits: false }, Next::Idle);
-        steps.push(Step { what: What::new("{m} releases its commits", member, 0), fault: false, next });
+        let updated = &mut next.members[member];
+        (updated.server, updated.step) = (Server::Writable { epoch, waits: false }, SyncStep::Idle);
+        steps.push(Step { label: Label::new("{m} releases its commits", member, 0), fault: false, next });
     }
 
-    /// A member of the set that is away is locked out of the server.
+    /// Locks an unreachable sync set member out of the server.
     fn evict(&self, state: &Data, member: usize, epoch: u8, waits: bool, steps: &mut Steps) {
-        let me = &state.members[member];
-        if !waits || !state.agreed.sync || me.step != Next::Idle || state.agreed.set.count_ones() < 2 {
+        let current = &state.members[member];
+        if !waits || !state.raft.sync || current.step != SyncStep::Idle || state.raft.set.count_ones() < 2 {
             return;
         }
-        for other in self.others(member).filter(|other| state.agreed.set & !me.excluded & bit(*other) != 0) {
-            let rest = state.agreed.set & !bit(other);
+        for other in self.others(member).filter(|other| state.raft.set & !current.excluded & bit(*other) != 0) {
+            let rest = state.raft.set & !bit(other);
             let mut next = *state;
             if self.safeguards.has(Safeguard::TightenServerFirst) {
                 next.members[member].excluded |= bit(other);
-                steps.push(Step { what: What::new("{m} locks {o} out", member, other as u8), fault: true, next });
+                steps.push(Step { label: Label::new("{m} locks {o} out", member, other as u8), fault: true, next });
             } else {
-                let change = self.change(state, member, epoch, true, rest, Some(me.history), false);
+                let change = self.change(state, member, epoch, true, rest, Some(current.history), false);
                 if propose(&mut next, change) {
                     steps.push(Step {
-                        what: What::new("{m} proposes a set without {o}, which is attached", member, other as u8),
+                        label: Label::new("{m} proposes a set without {o}, which is attached", member, other as u8),
                         fault: true,
                         next,
                     });
@@ -114,109 +113,115 @@ impl DataModel {
         }
     }
 
-    /// Let in again: one of the set, or one that has seen that it is not and does not acknowledge.
-    fn include(&self, state: &Data, member: usize, steps: &mut Steps) {
-        let me = &state.members[member];
-        for other in self.others(member).filter(|other| me.excluded & bit(*other) != 0) {
-            let in_set = state.agreed.set & bit(other) != 0;
-            if me.step == Next::Idle && (in_set || is_tied(state, other)) {
+    /// Readmits a locked-out replica that is in the sync set, or knows that it is not and does not acknowledge.
+    fn readmit(&self, state: &Data, member: usize, steps: &mut Steps) {
+        let current = &state.members[member];
+        for other in self.others(member).filter(|other| current.excluded & bit(*other) != 0) {
+            let in_set = state.raft.set & bit(other) != 0;
+            if current.step == SyncStep::Idle && (in_set || has_left_set(state, other)) {
                 let mut next = *state;
                 next.members[member].excluded &= !bit(other);
-                steps.push(Step { what: What::new("{m} lets {o} in again", member, other as u8), fault: false, next });
+                steps.push(Step { label: Label::new("{m} lets {o} in again", member, other as u8), fault: false, next });
             }
         }
     }
 
-    /// Back to `Sync`: the rule is put on the server while everybody in the set streams, and nobody else could acknowledge.
+    /// Returns to `Sync`. The sync rule is set while the whole sync set is streaming and no other replica could acknowledge.
     fn tighten(&self, state: &Data, member: usize, epoch: u8, waits: bool, steps: &mut Steps) {
-        let me = &state.members[member];
-        let idle = matches!(me.step, Next::Idle | Next::EarlyFloor(_));
-        let set = state.agreed.set;
-        let streams = self.others(member).filter(|other| set & bit(*other) != 0).all(|other| state.acknowledges(other, member));
-        let loose = |other: &usize| set & bit(*other) == 0 && me.excluded & bit(*other) == 0 && !is_tied(state, *other);
-        let opened_early = state.agreed.sync && !self.safeguards.has(Safeguard::RuleBeforeOpen);
-        if waits || !idle || set == 0 || !(opened_early || !state.agreed.sync && streams) {
+        let current = &state.members[member];
+        let idle = matches!(current.step, SyncStep::Idle | SyncStep::EarlyPosition(_));
+        let set = state.raft.set;
+        let streaming = self.others(member).filter(|other| set & bit(*other) != 0).all(|other| state.acknowledges(other, member));
+        let may_ack =
+            |other: &usize| set & bit(*other) == 0 && current.excluded & bit(*other) == 0 && !has_left_set(state, *other);
+        let opened_early = state.raft.sync && !self.safeguards.has(Safeguard::RuleBeforeWrites);
+        if waits || !idle || set == 0 || !(opened_early || !state.raft.sync && streaming) {
             return;
         }
-        if !self.safeguards.has(Safeguard::FloorAfterRule) && me.step == Next::Idle {
+        if !self.safeguards.has(Safeguard::MinPositionAfterRule) && current.step == SyncStep::Idle {
             let mut next = *state;
-            next.members[member].step = Next::EarlyFloor(me.history);
-            steps.push(Step { what: What::new("{m} reads the floor, before the rule", member, 0), fault: false, next });
+            next.members[member].step = SyncStep::EarlyPosition(current.history);
+            steps.push(Step { label: Label::new("{m} reads the floor, before the rule", member, 0), fault: false, next });
             return;
         }
-        if let Some(other) = self.others(member).find(loose) {
+        if let Some(other) = self.others(member).find(may_ack) {
             let mut next = *state;
             next.members[member].excluded |= bit(other);
             steps.push(Step {
-                what: What::new("{m} locks {o} out, which is not in the set", member, other as u8),
+                label: Label::new("{m} locks {o} out, which is not in the set", member, other as u8),
                 fault: false,
                 next,
             });
             return;
         }
         let mut next = *state;
-        let in_force = self.safeguards.has(Safeguard::RuleIsProved);
-        next.members[member].server = Server::Live { epoch, waits: in_force };
+        let in_force = self.safeguards.has(Safeguard::SyncRuleVerified);
+        next.members[member].server = Server::Writable { epoch, waits: in_force };
         if in_force {
-            steps.push(Step { what: What::new("{m} waits for the set again", member, 0), fault: false, next });
-        } else if propose(&mut next, self.change(state, member, epoch, true, set, Some(me.history), false)) {
-            steps.push(Step { what: What::new("{m} proposes Sync, its rule is not in force", member, 0), fault: false, next });
+            steps.push(Step { label: Label::new("{m} waits for the set again", member, 0), fault: false, next });
+        } else if propose(&mut next, self.change(state, member, epoch, true, set, Some(current.history), false)) {
+            steps.push(Step { label: Label::new("{m} proposes Sync, its rule is not in force", member, 0), fault: false, next });
         }
     }
 
-    /// The rule is in force, so that whatever is not in the floor that is read now will wait for it; then the set is committed.
-    /// (MySQL's marker must be acknowledged besides. That is not asked for here: it would hide the floor's part.)
-    fn prove(&self, state: &Data, member: usize, epoch: u8, waits: bool, steps: &mut Steps) {
-        let me = &state.members[member];
-        let (agreed, all) = (&state.agreed, me.history);
-        if !waits || me.step == Next::Release {
+    /// Reads the minimum promotion position and proposes the sync set. The sync rule is in effect, so every later write waits.
+    /// MySQL also needs an acknowledged marker write. The model omits it, because it would mask the effect of the position.
+    fn propose_sync(&self, state: &Data, member: usize, epoch: u8, waits: bool, steps: &mut Steps) {
+        let current = &state.members[member];
+        let (raft, history) = (&state.raft, current.history);
+        if !waits || current.step == SyncStep::Release {
             return;
         }
-        let floor = if let Next::EarlyFloor(early) = me.step { early } else { all };
-        let narrower = agreed.set & !me.excluded;
+        let min_position = if let SyncStep::EarlyPosition(early) = current.step { early } else { history };
+        let narrower = raft.set & !current.excluded;
         let mut sets = Vec::new();
-        if !agreed.sync || me.step == Next::Barrier || agreed.set & forgetful(state) != 0 {
-            sets.push(agreed.set);
-        } else if narrower != agreed.set && narrower != 0 {
+        if !raft.sync || current.step == SyncStep::Barrier || raft.set & rebooted(state) != 0 {
+            sets.push(raft.set);
+        } else if narrower != raft.set && narrower != 0 {
             sets.push(narrower);
         }
-        let joins =
-            |other: &usize| agreed.set & bit(*other) == 0 && me.excluded & bit(*other) == 0 && state.is_attached(*other, member);
-        let joiners = self.others(member).filter(joins).map(|other| agreed.set | bit(other));
-        if agreed.sync && me.step == Next::Idle {
-            sets.extend(joiners);
+        let can_join = |other: &usize| {
+            raft.set & bit(*other) == 0 && current.excluded & bit(*other) == 0 && state.is_attached(*other, member)
+        };
+        let wider = self.others(member).filter(can_join).map(|other| raft.set | bit(other));
+        if raft.sync && current.step == SyncStep::Idle {
+            sets.extend(wider);
         }
         for set in sets {
             let mut next = *state;
-            let change = self.change(state, member, epoch, true, set, Some(floor), false);
-            if next.members[member].step != Next::Barrier {
-                next.members[member].step = Next::Idle;
+            let change = self.change(state, member, epoch, true, set, Some(min_position), false);
+            if next.members[member].step != SyncStep::Barrier {
+                next.members[member].step = SyncStep::Idle;
             }
             if propose(&mut next, change) {
-                steps.push(Step { what: What::new("{m} proposes SetSync(Sync) with its floor", member, 0), fault: false, next });
+                steps.push(Step {
+                    label: Label::new("{m} proposes SetSync(Sync) with its floor", member, 0),
+                    fault: false,
+                    next,
+                });
             }
         }
     }
 
-    /// A new agent of a server that is open: a commit of its own first, the rule stays as it is.
+    /// A restarted agent of a writable server first commits a proposal of its own, and leaves the sync rule unchanged.
     fn pass_barrier(&self, state: &Data, member: usize, epoch: u8, steps: &mut Steps) {
-        let me = &state.members[member];
-        if state.agreed.sync || !matches!(me.step, Next::Barrier | Next::Idle) {
+        let current = &state.members[member];
+        if state.raft.sync || !matches!(current.step, SyncStep::Barrier | SyncStep::Idle) {
             return;
         }
-        let unreleased = me.server == (Server::Live { epoch, waits: true });
-        if me.step == Next::Idle && !unreleased {
+        let unreleased = current.server == (Server::Writable { epoch, waits: true });
+        if current.step == SyncStep::Idle && !unreleased {
             return;
         }
-        let release = me.step == Next::Idle;
+        let release = current.step == SyncStep::Idle;
         let mut next = *state;
-        if propose(&mut next, self.change(state, member, epoch, false, state.agreed.set, None, release)) {
-            steps.push(Step { what: What::new("{m} commits Degraded again, as its own", member, 0), fault: false, next });
+        if propose(&mut next, self.change(state, member, epoch, false, state.raft.set, None, release)) {
+            steps.push(Step { label: Label::new("{m} commits Degraded again, as its own", member, 0), fault: false, next });
         }
     }
 
-    /// What a server serves with, and all that it writes, is on its disk before anybody hears of it.
-    fn sync(&self, member: &mut Member) {
+    /// A primary's initial data and all its writes are on disk before any client or replica sees them.
+    fn flush(&self, member: &mut Member) {
         if self.bounds.memory {
             member.synced = member.history;
         }
@@ -227,27 +232,46 @@ impl DataModel {
     }
 
     #[allow(clippy::too_many_arguments)]
-    fn change(&self, state: &Data, member: usize, epoch: u8, sync: bool, set: Set, floor: Option<u8>, release: bool) -> SetSync {
-        let floor = floor.filter(|_| self.safeguards.has(Safeguard::FloorAtSetSync));
-        let recalls = if floor.is_some() { forgetful(state) } else { 0 };
-        SetSync { by: member as u8, epoch, version: state.agreed.version, set, sync, floor, recalls, release, mine: true }
+    fn change(
+        &self,
+        state: &Data,
+        member: usize,
+        epoch: u8,
+        sync: bool,
+        set: Set,
+        min_position: Option<u8>,
+        release: bool,
+    ) -> SetSync {
+        let min_position = min_position.filter(|_| self.safeguards.has(Safeguard::MinPositionAtSetSync));
+        let covers = if min_position.is_some() { rebooted(state) } else { 0 };
+        SetSync {
+            proposer: member as u8,
+            epoch,
+            version: state.raft.version,
+            set,
+            sync,
+            min_position,
+            covers,
+            release,
+            awaited: true,
+        }
     }
 }
 
-/// Who has told that its machine has lost its memory.
-fn forgetful(state: &Data) -> Set {
-    let forgot = (0..MEMBERS_MAX).filter(|member| state.members[*member].forgot);
-    forgot.fold(0, |set, member| set | bit(member))
+/// The members that have reported losing unsynced writes in a reboot.
+fn rebooted(state: &Data) -> Set {
+    let members = (0..MEMBERS_MAX).filter(|member| state.members[*member].lost_writes);
+    members.fold(0, |set, member| set | bit(member))
 }
 
-/// One that has seen the newest sync set, and does not acknowledge.
-fn is_tied(state: &Data, member: usize) -> bool {
+/// Whether `member` knows that it is not in the newest sync set, and does not acknowledge.
+fn has_left_set(state: &Data, member: usize) -> bool {
     let member = &state.members[member];
-    let able = matches!(member.server, Server::Following { acknowledges: true, .. });
-    member.view.version >= state.agreed.version && !member.view.in_set && !able
+    let can_ack = matches!(member.server, Server::Following { acknowledges: true, .. });
+    member.view.version >= state.raft.version && !member.view.in_set && !can_ack
 }
 
-/// Sends a proposal; `false` if too many are on their way, or just this one.
+/// Sends a proposal. Returns `false` if it is already in flight, or too many others are.
 fn propose(state: &mut Data, change: SetSync) -> bool {
     if state.proposals.contains(&Some(change)) {
         return false;

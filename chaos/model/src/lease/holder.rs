@@ -1,118 +1,117 @@
-//! The holder's side, and time.
+//! Actions of the lease holder, and the passage of time.
 
-use super::state::{LONG, Lease, MARGIN, Member, Request, Server, Stage};
+use super::state::{LONG_LEASE, Lease, MARGIN, Member, Request, Server, Stage};
 use super::{LeaseModel, Steps};
-use crate::explore::{Step, What};
+use crate::explore::{Label, Step};
 use crate::safeguard::Safeguard;
 
-// === impl LeaseModel: the holder ===
-
 impl LeaseModel {
-    /// A tick, for everybody; a member's clock may lose one, within the margin.
-    pub(super) fn time_passes(&self, state: &Lease, steps: &mut Steps) {
-        let allowed = if self.safeguards.has(Safeguard::ClocksWithinMargin) { MARGIN } else { MARGIN + 1 };
-        for loser in [None, Some(0), Some(1)] {
+    /// Advances all clocks by one tick. One member's clock may miss the tick, within the drift margin.
+    pub(super) fn tick_steps(&self, state: &Lease, steps: &mut Steps) {
+        let max_drift = if self.safeguards.has(Safeguard::ClocksWithinMargin) { MARGIN } else { MARGIN + 1 };
+        for slow in [None, Some(0), Some(1)] {
             let mut next = *state;
-            if loser.is_some() && state.lost >= allowed {
+            if slow.is_some() && state.drift >= max_drift {
                 continue;
             }
-            next.lost += u8::from(loser.is_some());
+            next.drift += u8::from(slow.is_some());
             let leader = &mut next.leader;
             leader.inherited = leader.inherited.saturating_sub(1);
             leader.granted = leader.granted.map(|left| left.saturating_sub(1));
-            leader.standing = leader.standing.map(|left| left.saturating_sub(1));
-            for member in (0..2).filter(|member| loser != Some(*member)) {
+            leader.early_wait = leader.early_wait.map(|left| left.saturating_sub(1));
+            for member in (0..2).filter(|member| slow != Some(*member)) {
                 tick(&mut next.members[member]);
             }
-            let (sentence, fault) = match loser {
+            let (template, fault) = match slow {
                 None => ("a tick passes", false),
                 Some(_) => ("a tick passes, not by the clock of {m}", true),
             };
-            steps.push(Step { what: What::new(sentence, loser.unwrap_or(0), 0), fault, next });
+            steps.push(Step { label: Label::new(template, slow.unwrap_or(0), 0), fault, next });
         }
     }
 
-    pub(super) fn hold(&self, state: &Lease, member: usize, steps: &mut Steps) {
+    pub(super) fn holder_steps(&self, state: &Lease, member: usize, steps: &mut Steps) {
         self.request(state, member, steps);
-        self.take_grant(state, member, steps);
+        self.receive_grant(state, member, steps);
         self.arm(state, member, steps);
-        self.look(state, member, steps);
-        open(state, member, steps);
+        self.check_lease(state, member, steps);
+        allow_writes(state, member, steps);
         vacate(state, member, steps);
-        self.crash(state, member, steps);
+        self.crash_or_start(state, member, steps);
     }
 
-    /// Asks for the lease of the epoch in which it is appointed.
+    /// The primary requests the lease for its epoch.
     fn request(&self, state: &Lease, member: usize, steps: &mut Steps) {
-        let (me, agreed) = (&state.members[member], &state.agreed);
-        let epoch = agreed.epoch;
-        let named = usize::from(agreed.primary) == member && epoch > me.vacated && me.server != Server::Off;
-        let slot = (0..usize::from(self.bounds.requests)).find(|slot| me.requests[*slot].is_none());
-        let Some(slot) = slot.filter(|_| named) else { return };
+        let (current, raft) = (&state.members[member], &state.raft);
+        let epoch = raft.epoch;
+        let is_primary = usize::from(raft.primary) == member && epoch > current.vacated && current.server != Server::Down;
+        let slot = (0..usize::from(self.bounds.requests)).find(|slot| current.requests[*slot].is_none());
+        let Some(slot) = slot.filter(|_| is_primary) else { return };
         let mut next = *state;
         next.members[member].requests[slot] = Some(Request { epoch, age: 0, stage: Stage::Sent });
-        steps.push(Step { what: What::new("{m} asks for the lease of epoch {n}", member, epoch), fault: false, next });
+        steps.push(Step { label: Label::new("{m} asks for the lease of epoch {n}", member, epoch), fault: false, next });
     }
 
-    /// Counts from the instant at which it sent the request that this grant answers.
-    fn take_grant(&self, state: &Lease, member: usize, steps: &mut Steps) {
-        let me = &state.members[member];
-        for (slot, request) in me.requests.iter().enumerate() {
+    /// The lease counts from the time at which the matching request was sent.
+    fn receive_grant(&self, state: &Lease, member: usize, steps: &mut Steps) {
+        let current = &state.members[member];
+        for (slot, request) in current.requests.iter().enumerate() {
             let Some(Request { epoch, age, stage: Stage::Granted(length) }) = *request else { continue };
             let mut next = *state;
-            let you = &mut next.members[member];
-            you.requests[slot] = None;
-            let newest = me.requests.iter().flatten().filter(|other| other.epoch == epoch).map(|other| other.age).min();
+            let updated = &mut next.members[member];
+            updated.requests[slot] = None;
+            let newest = current.requests.iter().flatten().filter(|other| other.epoch == epoch).map(|other| other.age).min();
             let age = if self.safeguards.has(Safeguard::GrantMatchesRequest) { age } else { newest.unwrap_or(age) };
             let age = if self.safeguards.has(Safeguard::DeadlineFromSending) { age } else { 0 };
             let left = length.saturating_sub(age);
-            if epoch > me.vacated || !self.safeguards.has(Safeguard::VacatedIsFinal) {
-                you.lease_left = if you.lease_epoch == epoch { you.lease_left.max(left) } else { left };
-                you.lease_epoch = epoch;
+            if epoch > current.vacated || !self.safeguards.has(Safeguard::VacatedIsFinal) {
+                updated.lease_left = if updated.lease_epoch == epoch { updated.lease_left.max(left) } else { left };
+                updated.lease_epoch = epoch;
             }
-            steps.push(Step { what: What::new("the grant reaches {m}, {n} ticks are left", member, left), fault: false, next });
+            steps.push(Step { label: Label::new("the grant reaches {m}, {n} ticks are left", member, left), fault: false, next });
         }
     }
 
-    /// The switch gets the agent's deadline. That of a newer epoch replaces a later one of an older epoch.
+    /// Arms the supervisor's dead-man's switch. The deadline of a newer epoch replaces that of an older one, even if it is earlier.
     fn arm(&self, state: &Lease, member: usize, steps: &mut Steps) {
-        let me = &state.members[member];
-        let newer = me.armed_epoch < me.lease_epoch && self.safeguards.has(Safeguard::ArmedForOneEpoch);
-        if me.lease_left == 0 || !(newer || me.armed < me.lease_left) {
+        let current = &state.members[member];
+        let newer = current.armed_epoch < current.lease_epoch && self.safeguards.has(Safeguard::ArmedForOneEpoch);
+        if current.lease_left == 0 || !(newer || current.armed < current.lease_left) {
             return;
         }
         let mut next = *state;
-        (next.members[member].armed, next.members[member].armed_epoch) = (me.lease_left, me.lease_epoch);
-        next.members[member].exempt = state.agreed.alone;
-        steps.push(Step { what: What::new("{m} arms its switch: {n} ticks", member, me.lease_left), fault: false, next });
+        (next.members[member].armed, next.members[member].armed_epoch) = (current.lease_left, current.lease_epoch);
+        next.members[member].exempt = state.raft.sole_member;
+        steps.push(Step { label: Label::new("{m} arms its switch: {n} ticks", member, current.lease_left), fault: false, next });
     }
 
-    /// Looks at its lease before it opens the server. It may stall after that.
-    fn look(&self, state: &Lease, member: usize, steps: &mut Steps) {
-        let me = &state.members[member];
-        let epoch = me.lease_epoch;
-        let for_it = me.armed_epoch == epoch || !self.safeguards.has(Safeguard::ArmedForOneEpoch);
-        let armed = me.armed > 0 && for_it || !self.safeguards.has(Safeguard::ArmedFirst);
-        let spent = epoch <= me.vacated && self.safeguards.has(Safeguard::VacatedIsFinal);
-        if me.server != Server::Closed || me.lease_left == 0 || !armed || spent {
+    /// The agent checks its lease before it makes the server writable. It may stall after the check.
+    fn check_lease(&self, state: &Lease, member: usize, steps: &mut Steps) {
+        let current = &state.members[member];
+        let epoch = current.lease_epoch;
+        let same_epoch = current.armed_epoch == epoch || !self.safeguards.has(Safeguard::ArmedForOneEpoch);
+        let armed = current.armed > 0 && same_epoch || !self.safeguards.has(Safeguard::ArmedFirst);
+        let vacated = epoch <= current.vacated && self.safeguards.has(Safeguard::VacatedIsFinal);
+        if current.server != Server::ReadOnly || current.lease_left == 0 || !armed || vacated {
             return;
         }
         let mut next = *state;
-        next.members[member].server = Server::Opening(epoch);
+        next.members[member].server = Server::Promoting(epoch);
         steps.push(Step {
-            what: What::new("{m} has the lease of epoch {n} and is about to open", member, epoch),
+            label: Label::new("{m} has the lease of epoch {n} and is about to open", member, epoch),
             fault: false,
             next,
         });
     }
 
-    /// Server or agent. A server that ended has vacated its epoch; a new agent finds lease and deadline at the supervisor.
-    fn crash(&self, state: &Lease, member: usize, steps: &mut Steps) {
-        let me = &state.members[member];
-        if me.server == Server::Off {
+    /// Restarts a stopped server, or crashes the server or the agent. A server exit vacates the epoch. A restarted agent recovers
+    /// its lease and deadline from the supervisor.
+    fn crash_or_start(&self, state: &Lease, member: usize, steps: &mut Steps) {
+        let current = &state.members[member];
+        if current.server == Server::Down {
             let mut next = *state;
-            next.members[member].server = Server::Closed;
-            steps.push(Step { what: What::new("the server of {m} starts", member, 0), fault: false, next });
+            next.members[member].server = Server::ReadOnly;
+            steps.push(Step { label: Label::new("the server of {m} starts", member, 0), fault: false, next });
             return;
         }
         if state.crashes >= self.bounds.crashes {
@@ -120,73 +119,76 @@ impl LeaseModel {
         }
         let mut next = *state;
         next.crashes += 1;
-        end(&mut next.members[member]);
-        steps.push(Step { what: What::new("the server of {m} crashes", member, 0), fault: true, next });
+        kill_server(&mut next.members[member]);
+        steps.push(Step { label: Label::new("the server of {m} crashes", member, 0), fault: true, next });
         let mut next = *state;
         next.crashes += 1;
-        let you = &mut next.members[member];
-        (you.lease_left, you.lease_epoch, you.requests) = (you.armed, you.armed_epoch, [None; 2]);
-        if let Server::Opening(_) = you.server {
-            end(you); // The outcome of a command is unknown: killed.
+        let updated = &mut next.members[member];
+        (updated.lease_left, updated.lease_epoch, updated.requests) = (updated.armed, updated.armed_epoch, [None; 2]);
+        if let Server::Promoting(_) = updated.server {
+            kill_server(updated); // The outcome of the command is unknown.
         }
         if !self.safeguards.has(Safeguard::VacatedIsDurable) {
-            you.vacated = 0;
+            updated.vacated = 0;
         }
-        steps.push(Step { what: What::new("the agent of {m} crashes and starts anew", member, 0), fault: true, next });
+        steps.push(Step { label: Label::new("the agent of {m} crashes and starts anew", member, 0), fault: true, next });
     }
 }
 
-/// The command runs, however late.
-fn open(state: &Lease, member: usize, steps: &mut Steps) {
-    let Server::Opening(epoch) = state.members[member].server else { return };
+/// The command that makes the server writable takes effect, after any delay.
+fn allow_writes(state: &Lease, member: usize, steps: &mut Steps) {
+    let Server::Promoting(epoch) = state.members[member].server else { return };
     let mut next = *state;
-    next.members[member].server = Server::Open(epoch);
-    steps.push(Step { what: What::new("{m} opens in epoch {n}", member, epoch), fault: false, next });
+    next.members[member].server = Server::Writable(epoch);
+    steps.push(Step { label: Label::new("{m} opens in epoch {n}", member, epoch), fault: false, next });
 }
 
-/// The server is closed for good in this epoch; the leader may be told.
+/// The server permanently stops writing in this epoch. The member may then notify the leader.
 fn vacate(state: &Lease, member: usize, steps: &mut Steps) {
-    let me = &state.members[member];
-    if let Server::Open(epoch) = me.server {
+    let current = &state.members[member];
+    if let Server::Writable(epoch) = current.server {
         let mut next = *state;
-        next.members[member].server = Server::Closed;
+        next.members[member].server = Server::ReadOnly;
         next.members[member].vacated = epoch;
-        steps.push(Step { what: What::new("{m} closes its server and vacates epoch {n}", member, epoch), fault: true, next });
+        steps.push(Step { label: Label::new("{m} closes its server and vacates epoch {n}", member, epoch), fault: true, next });
     }
-    let named = usize::from(state.agreed.primary) == member;
-    if named
-        && me.vacated == state.agreed.epoch
-        && !state.leader.told
-        && !matches!(me.server, Server::Open(_) | Server::Opening(_))
+    let is_primary = usize::from(state.raft.primary) == member;
+    if is_primary
+        && current.vacated == state.raft.epoch
+        && !state.leader.vacated
+        && !matches!(current.server, Server::Writable(_) | Server::Promoting(_))
     {
         let mut next = *state;
-        next.leader.told = true;
-        next.leader.replacing = true;
-        steps.push(Step { what: What::new("{m} tells that it has vacated epoch {n}", member, me.vacated), fault: false, next });
+        next.leader.vacated = true;
+        next.leader.in_failover = true;
+        steps.push(Step {
+            label: Label::new("{m} tells that it has vacated epoch {n}", member, current.vacated),
+            fault: false,
+            next,
+        });
     }
 }
 
-/// At the deadline the supervisor suspends an open server, and kills any other.
+/// At the deadline the supervisor suspends a writable server, and kills any other.
 fn tick(member: &mut Member) {
     member.lease_left = member.lease_left.saturating_sub(1);
     if member.armed > 0 {
         member.armed -= 1;
         match member.server {
             _ if member.armed > 0 || member.exempt => {}
-            Server::Open(epoch) | Server::Suspended(epoch) => member.server = Server::Suspended(epoch),
-            _ => end(member),
+            Server::Writable(epoch) | Server::Suspended(epoch) => member.server = Server::Suspended(epoch),
+            _ => kill_server(member),
         }
     }
     for slot in &mut member.requests {
-        *slot = slot.map(|request| Request { age: request.age + 1, ..request }).filter(|request| request.age < LONG);
+        *slot = slot.map(|request| Request { age: request.age + 1, ..request }).filter(|request| request.age < LONG_LEASE);
     }
 }
 
-/// The server has ended.
-pub(super) fn end(member: &mut Member) {
-    if let Server::Opening(epoch) | Server::Open(epoch) | Server::Suspended(epoch) = member.server {
+pub(super) fn kill_server(member: &mut Member) {
+    if let Server::Promoting(epoch) | Server::Writable(epoch) | Server::Suspended(epoch) = member.server {
         member.vacated = member.vacated.max(epoch);
     }
-    (member.server, member.armed, member.armed_epoch, member.lease_left) = (Server::Off, 0, 0, 0);
+    (member.server, member.armed, member.armed_epoch, member.lease_left) = (Server::Down, 0, 0, 0);
     member.exempt = false;
 }

@@ -2,22 +2,22 @@
 
 use super::state::Lease;
 use super::{LeaseModel, Steps};
-use crate::explore::{Step, What};
+use crate::explore::{Label, Step};
 use crate::safeguard::Safeguard;
 
 impl LeaseModel {
     pub(super) fn grow(&self, state: &Lease, steps: &mut Steps) {
         let mut next = *state;
         let must_wait = state.members[0].exempt && self.safeguards.has(Safeguard::FenceBeforeSecondVoter);
-        let sentence = if state.agreed.alone {
-            next.agreed.alone = false;
+        let template = if state.raft.sole_member {
+            next.raft.sole_member = false;
             "other members join as learners"
-        } else if !state.agreed.others_vote && !must_wait {
-            next.agreed.others_vote = true;
+        } else if !state.raft.others_vote && !must_wait {
+            next.raft.others_vote = true;
             "the learners become voters"
         } else {
             return;
         };
-        steps.push(Step { what: What::new(sentence, 0, 0), fault: false, next });
+        steps.push(Step { label: Label::new(template, 0, 0), fault: false, next });
     }
 }

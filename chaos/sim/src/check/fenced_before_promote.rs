@@ -1,15 +1,12 @@
-//! When a server opens for writes, no other can acknowledge any more.
+//! When a server becomes writable, no other server can acknowledge writes any more.
 
 use regent_core::{Epoch, MemberId};
 
-use super::one_writer::Able;
+use super::one_writer::Writer;
 
-/// `member` opens in `epoch`, while `able` can acknowledge.
-///
-/// # Errors
-/// Who was not fenced.
-pub fn check(member: MemberId, epoch: Epoch, able: &[Able]) -> Result<(), String> {
-    match able.iter().find(|other| other.member != member) {
+/// Called when `member` becomes writable in `epoch`. Fails if `writers` contains another member.
+pub fn check(member: MemberId, epoch: Epoch, writers: &[Writer]) -> Result<(), String> {
+    match writers.iter().find(|other| other.member != member) {
         Some(other) => Err(format!("{member} opens in {epoch} while {} can acknowledge in {}", other.member, other.epoch)),
         None => Ok(()),
     }

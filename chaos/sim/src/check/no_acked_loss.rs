@@ -1,4 +1,4 @@
-//! Every acknowledged write is on every later appointed primary.
+//! Every primary has all writes that were acknowledged before its promotion.
 
 use std::collections::BTreeSet;
 
@@ -6,13 +6,11 @@ use regent_core::{Epoch, MemberId};
 
 use crate::server::WriteId;
 
-/// What clients were told.
+/// The writes that were acknowledged to clients.
 #[derive(Debug, Default)]
 pub struct NoAckedLoss {
     acked: BTreeSet<WriteId>,
 }
-
-// === impl NoAckedLoss ===
 
 impl NoAckedLoss {
     /// The operator has chosen which writes count from now on. Returns those that counted before.
@@ -26,30 +24,24 @@ impl NoAckedLoss {
         self.acked.len()
     }
 
-    /// `member` acknowledges in `epoch`, while `newest` is the newest epoch and its primary holds `held`.
-    ///
-    /// # Errors
-    /// A newer epoch has begun without this write.
-    pub fn acknowledged(
+    /// Records an acknowledged write. Fails if a newer epoch has begun and its primary's `writes` lack it.
+    pub fn on_ack(
         &mut self,
         (member, epoch): (MemberId, Epoch),
         id: WriteId,
         newest: Epoch,
-        held: &BTreeSet<WriteId>,
+        writes: &BTreeSet<WriteId>,
     ) -> Result<(), String> {
         self.acked.insert(id);
-        if newest > epoch && !held.contains(&id) {
+        if newest > epoch && !writes.contains(&id) {
             return Err(format!("{member} acknowledges write {id} in {epoch}, {newest} has begun without it"));
         }
         Ok(())
     }
 
-    /// `member`, which holds `held`, was appointed.
-    ///
-    /// # Errors
-    /// What it lacks.
-    pub fn appointed(&self, member: MemberId, epoch: Epoch, held: &BTreeSet<WriteId>) -> Result<(), String> {
-        let lost: Vec<&WriteId> = self.acked.difference(held).take(5).collect();
+    /// Fails if the `writes` of the promoted `member` lack an acknowledged write.
+    pub fn on_promotion(&self, member: MemberId, epoch: Epoch, writes: &BTreeSet<WriteId>) -> Result<(), String> {
+        let lost: Vec<&WriteId> = self.acked.difference(writes).take(5).collect();
         if lost.is_empty() { Ok(()) } else { Err(format!("{member} was appointed in {epoch} without acknowledged {lost:?}")) }
     }
 }

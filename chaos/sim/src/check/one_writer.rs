@@ -2,22 +2,16 @@
 
 use regent_core::{Clocks, Deadline, Epoch, MemberId};
 
-/// A server that could acknowledge a client's write now: writable, not hung, and with the acknowledgements that it waits for
-/// in reach.
+/// A server that could acknowledge a client's write now: it is writable, not hung, and has enough acknowledging replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Able {
-    /// Whose.
+pub struct Writer {
     pub member: MemberId,
-    /// In which epoch.
     pub epoch: Epoch,
 }
 
-/// Looks at all servers of one instant.
-///
-/// # Errors
-/// The servers that could acknowledge at once.
-pub fn check(able: &[Able]) -> Result<(), String> {
-    match able {
+/// Fails if two servers can acknowledge writes at the same time.
+pub fn check(writers: &[Writer]) -> Result<(), String> {
+    match writers {
         [one, other, ..] => {
             Err(format!("{} in {} and {} in {} can acknowledge at once", one.member, one.epoch, other.member, other.epoch))
         }
@@ -25,14 +19,13 @@ pub fn check(able: &[Able]) -> Result<(), String> {
     }
 }
 
-/// A server acknowledges, or opens for writes: its supervisor must be armed for that epoch, the deadline ahead on both clocks.
-///
-/// # Errors
-/// What is missing.
-pub fn leased(member: MemberId, epoch: Epoch, armed: Option<(Epoch, Deadline)>, now: Clocks) -> Result<(), String> {
+/// A server may become writable or acknowledge only while its supervisor has a deadline for that epoch, unexpired on both clocks.
+pub fn check_lease(member: MemberId, epoch: Epoch, armed: Option<(Epoch, Deadline)>, now: Clocks) -> Result<(), String> {
     match armed {
-        Some((of, deadline)) if of == epoch && !deadline.over_for_holder(now) => Ok(()),
-        Some((of, deadline)) if of == epoch => Err(format!("{member} writes in {epoch} past its deadline {deadline:?}")),
-        other => Err(format!("{member} writes in {epoch}, its switch is armed with {:?}", other.map(|(of, _)| of))),
+        Some((armed_for, deadline)) if armed_for == epoch && !deadline.over_for_holder(now) => Ok(()),
+        Some((armed_for, deadline)) if armed_for == epoch => {
+            Err(format!("{member} writes in {epoch} past its deadline {deadline:?}"))
+        }
+        other => Err(format!("{member} writes in {epoch}, its switch is armed with {:?}", other.map(|(armed_for, _)| armed_for))),
     }
 }

@@ -1,8 +1,8 @@
-//! A replica that follows holds what its primary holds, but for the newest: right positions over wrong rows would be seen by nobody.
+//! A connected replica has exactly its primary's writes, apart from lag. Nothing else would detect wrong rows at a right position.
 
 use crate::world::World;
 
-/// A replica whose contents are not its primary's; `None` when all are.
+/// Describes the first replica whose contents differ from the primary's.
 #[must_use]
 pub fn difference(world: &World) -> Option<String> {
     let state = world.raft.newest();
@@ -13,13 +13,13 @@ pub fn difference(world: &World) -> Option<String> {
         if receiver.upstream != primary || receiver.connection.is_none() {
             return None;
         }
-        let held = &node.server.data.held;
-        let name = index + 1;
-        if let Some(strange) = held.difference(&source.held).next() {
-            return Some(format!("m{name} holds write {strange}, which its primary m{} never had", primary + 1));
+        let writes = &node.server.data.write_ids;
+        let id = index + 1;
+        if let Some(errant) = writes.difference(&source.write_ids).next() {
+            return Some(format!("m{id} holds write {errant}, which its primary m{} never had", primary + 1));
         }
-        let received = source.history.iter().rposition(|write| held.contains(&write.id))?;
-        let hole = source.history[..received].iter().find(|write| !held.contains(&write.id))?;
-        Some(format!("m{name} lacks write {} of its primary m{}, and holds newer ones", hole.id, primary + 1))
+        let received = source.history.iter().rposition(|write| writes.contains(&write.id))?;
+        let missing = source.history[..received].iter().find(|write| !writes.contains(&write.id))?;
+        Some(format!("m{id} lacks write {} of its primary m{}, and holds newer ones", missing.id, primary + 1))
     })
 }

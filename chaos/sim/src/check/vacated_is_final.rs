@@ -1,31 +1,25 @@
-//! Once a member has said that it vacated an epoch, its server is never writable in that epoch again.
+//! Once a member has reported that it vacated an epoch, its server is never writable in that epoch again.
 
 use std::collections::BTreeMap;
 
 use regent_core::{Epoch, MemberId};
 
-/// What each has said.
+/// The newest epoch that each member has reported as vacated.
 #[derive(Debug, Default)]
 pub struct VacatedIsFinal {
-    said: BTreeMap<MemberId, Epoch>,
+    vacated: BTreeMap<MemberId, Epoch>,
 }
 
-// === impl VacatedIsFinal ===
-
 impl VacatedIsFinal {
-    /// A message says so.
-    pub fn said(&mut self, member: MemberId, epoch: Epoch) {
-        let newest = self.said.entry(member).or_default();
+    pub fn on_vacate(&mut self, member: MemberId, epoch: Epoch) {
+        let newest = self.vacated.entry(member).or_default();
         *newest = (*newest).max(epoch);
     }
 
-    /// The member's server opens, or acknowledges, in `epoch`.
-    ///
-    /// # Errors
-    /// It had vacated it.
-    pub fn writes(&self, member: MemberId, epoch: Epoch) -> Result<(), String> {
-        match self.said.get(&member) {
-            Some(said) if epoch <= *said => Err(format!("{member} writes in {epoch}, it had vacated {said}")),
+    /// The server becomes writable or acknowledges a write. Fails if the member has vacated `epoch`.
+    pub fn on_write(&self, member: MemberId, epoch: Epoch) -> Result<(), String> {
+        match self.vacated.get(&member) {
+            Some(vacated) if epoch <= *vacated => Err(format!("{member} writes in {epoch}, it had vacated {vacated}")),
             _ => Ok(()),
         }
     }

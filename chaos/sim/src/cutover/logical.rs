@@ -1,7 +1,7 @@
 //! A cutover from logical replication. Any statement may time out and still take effect later, and the cluster may fail over.
 
-use regent_core::logical::{Note, Stage, Voucher, cutover};
-use regent_core::state::AppointReason;
+use regent_core::logical::{MigrationRecord, PrimaryStamp, Stage, cutover};
+use regent_core::state::PromotionReason;
 
 use super::site::{MEMBER, Site};
 use crate::random::Random;
@@ -24,6 +24,7 @@ pub enum Control {
 
 #[derive(Clone, Copy)]
 enum Statement {
+    /// Compare-and-swap of the stage in the migration record.
     Swap(Stage),
     Fence,
     Drain,
@@ -32,33 +33,30 @@ enum Statement {
 
 struct Migration {
     cluster: Site,
-    note: Note,
-    /// A commit of the note that timed out. It holds the lock that every other swap waits for.
-    late_commit: Option<Note>,
-    /// A statement on the source that timed out, and will reopen it.
+    record: MigrationRecord,
+    /// A commit of the record that timed out. It holds the lock that every other swap waits for.
+    late_commit: Option<MigrationRecord>,
+    /// A statement on the source that timed out, and will make it writable again.
     late_reopen: bool,
-    source_is_open: bool,
+    source_writable: bool,
     source_rows: u64,
-    /// The note as the running attempt knows it, and its remaining statements.
-    attempt: (Note, &'static [Statement]),
+    /// The record as the running attempt knows it, and the attempt's remaining statements.
+    attempt: (MigrationRecord, &'static [Statement]),
     control: Option<Control>,
     random: Random,
 }
 
-/// Runs one seed, and returns whether the cluster has taken over.
-///
-/// # Errors
-/// The invariant that broke.
+/// Runs one seed. Returns whether the cutover completed, or the violated invariant.
 pub fn run(seed: u64, control: Option<Control>) -> Result<bool, &'static str> {
     let [cluster, _] = Site::pair([0, 0]);
-    let note = Note { voucher: Voucher::of(&cluster.state), ..Note::default() };
+    let record = MigrationRecord { voucher: PrimaryStamp::of(&cluster.state), ..MigrationRecord::default() };
     let mut world = Migration {
         cluster,
-        attempt: (note.clone(), &[]),
-        note,
+        attempt: (record.clone(), &[]),
+        record,
         late_commit: None,
         late_reopen: false,
-        source_is_open: true,
+        source_writable: true,
         source_rows: 0,
         control,
         random: Random::new(seed),
@@ -66,8 +64,8 @@ pub fn run(seed: u64, control: Option<Control>) -> Result<bool, &'static str> {
     let mut has_served = false;
     for _ in 0..STEPS {
         world.step();
-        has_served |= !Stage::READ_ONLY.contains(&world.note.stage);
-        if has_served && world.source_is_open {
+        has_served |= !Stage::READ_ONLY.contains(&world.record.stage);
+        if has_served && world.source_writable {
             return Err("one_writer");
         }
         if has_served && world.cluster.rows < world.source_rows {
@@ -80,13 +78,13 @@ pub fn run(seed: u64, control: Option<Control>) -> Result<bool, &'static str> {
 impl Migration {
     fn step(&mut self) {
         match self.random.below(16) {
-            0..=2 => self.source_rows += u64::from(self.source_is_open),
-            3 => self.source_is_open |= std::mem::take(&mut self.late_reopen),
+            0..=2 => self.source_rows += u64::from(self.source_writable),
+            3 => self.source_writable |= std::mem::take(&mut self.late_reopen),
             4 => self.finish_commit(),
             5 => {
                 self.late_commit.take_if(|_| self.random.chance(50));
                 self.finish_commit();
-                self.cluster.promote(MEMBER, AppointReason::Crash, 0);
+                self.cluster.promote(MEMBER, PromotionReason::Crash, 0);
                 self.attempt.1 = &[];
             }
             _ => match self.attempt.1.split_first() {
@@ -94,55 +92,55 @@ impl Migration {
                     let times_out = self.random.chance(20);
                     self.attempt.1 = if self.execute(*statement, times_out) && !times_out { rest } else { &[] };
                 }
-                None => self.begin(),
+                None => self.start_attempt(),
             },
         }
     }
 
     fn finish_commit(&mut self) {
-        if let Some(note) = self.late_commit.take() {
-            self.note = note;
+        if let Some(record) = self.late_commit.take() {
+            self.record = record;
         }
     }
 
-    fn begin(&mut self) {
-        self.attempt.0 = self.note.clone();
-        let note = self.note.taken_up(&self.cluster.state);
-        if note != self.note && !self.swap(note.clone(), false) {
+    fn start_attempt(&mut self) {
+        self.attempt.0 = self.record.clone();
+        let record = self.record.resumed(&self.cluster.state);
+        if record != self.record && !self.swap(record.clone(), false) {
             return;
         }
-        if cutover::needs_rollback(note.stage) {
+        if cutover::needs_rollback(record.stage) {
             self.attempt.1 = ROLLBACK;
-        } else if cutover::obstacle(note.stage, false).is_none() {
+        } else if cutover::obstacle(record.stage, false).is_none() {
             self.attempt.1 = CUTOVER;
         }
     }
 
     fn execute(&mut self, statement: Statement, times_out: bool) -> bool {
         match statement {
-            Statement::Swap(stage) => return self.swap(self.attempt.0.at(stage), times_out),
+            Statement::Swap(stage) => return self.swap(self.attempt.0.with_stage(stage), times_out),
             Statement::Fence => {
-                self.source_is_open = false;
+                self.source_writable = false;
                 self.late_reopen &= self.control == Some(Control::SessionsNotEnded);
             }
             Statement::Drain if times_out || self.control == Some(Control::DrainSkipped) => {}
             Statement::Drain => self.cluster.rows = self.source_rows,
             Statement::Reopen if times_out => self.late_reopen = true,
-            Statement::Reopen => self.source_is_open = true,
+            Statement::Reopen => self.source_writable = true,
         }
         true
     }
 
-    fn swap(&mut self, new: Note, times_out: bool) -> bool {
+    fn swap(&mut self, new: MigrationRecord, times_out: bool) -> bool {
         self.finish_commit();
-        if self.note != self.attempt.0 && self.control != Some(Control::SwapDoesNotCompare) {
+        if self.record != self.attempt.0 && self.control != Some(Control::SwapDoesNotCompare) {
             return false;
         }
-        // A late commit that has just opened the cluster is judged before it can be overwritten.
-        if !Stage::READ_ONLY.contains(&self.note.stage) || times_out {
+        // If a late commit has just made the cluster writable, the checks must see that before it is overwritten.
+        if !Stage::READ_ONLY.contains(&self.record.stage) || times_out {
             self.late_commit = Some(new.clone());
         } else {
-            self.note = new.clone();
+            self.record = new.clone();
         }
         self.attempt.0 = new;
         true

@@ -1,6 +1,6 @@
 //! Planned cutovers between two sites. Requests arrive arbitrarily late, and Raft leaders change at any step.
 
-use regent_core::state::{AppointReason, Command, Phase};
+use regent_core::state::{Command, Phase, PromotionReason};
 use regent_core::{Epoch, MemberId, Position, standby};
 
 use super::site::{MEMBER, Site};
@@ -12,9 +12,9 @@ const STEPS: u32 = 1000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Control {
     /// A request to resume writes applies to any epoch.
-    TakeBackIgnoresEpoch,
+    ResumeIgnoresEpoch,
     /// A replaced leader acts without asking a majority.
-    PermitSkipped,
+    QuorumSkipped,
     /// The standby claims the final position before it has it.
     CatchUpSkipped,
 }
@@ -23,9 +23,9 @@ enum Step {
     SendStop,
     AwaitStop(Epoch),
     Vacate(Position),
-    LookIfStopped,
-    AskMajority(Epoch),
-    SendTakeBack(Epoch),
+    CheckStopped,
+    ConfirmQuorum(Epoch),
+    SendResume(Epoch),
 }
 
 /// An attempt of the leader of a standby site to fence or to reopen the other site.
@@ -46,10 +46,7 @@ struct Sites {
     random: Random,
 }
 
-/// Runs one seed, and returns the number of promotions.
-///
-/// # Errors
-/// The invariant that broke.
+/// Runs one seed. Returns the number of promotions, or the violated invariant.
 pub fn run(seed: u64, control: Option<Control>) -> Result<u64, &'static str> {
     let (sites, random) = (Site::pair([0, 0]), Random::new(seed));
     let mut world = Sites { sites, terms: [0, 0], attempts: Vec::new(), acknowledged: 0, promotions: 0, control, random };
@@ -76,10 +73,10 @@ impl Sites {
             0 => self.sites[site].rows = self.sites[site].rows.max(self.sites[1 - site].rows),
             2 => self.terms[site] += 1,
             3..=5 => self.coordinate(site),
-            6 | 7 => self.begin(site),
+            6 | 7 => self.start_attempt(site),
             _ if !self.attempts.is_empty() => {
                 let attempt = self.attempts.swap_remove(self.random.below(self.attempts.len()));
-                // The requests of a replaced leader are the late ones.
+                // Delay the requests of a deposed leader.
                 if attempt.term != self.terms[attempt.site] && self.random.chance(80) {
                     self.attempts.push(attempt);
                 } else if let Some(step) = self.advance(&attempt) {
@@ -93,43 +90,47 @@ impl Sites {
     fn coordinate(&mut self, index: usize) {
         let site = &mut self.sites[index];
         if let Some(request) = &site.state.switchover {
-            site.stop_for(request.heir.clone());
+            site.hand_over(request.heir.clone());
         } else if let Some(Phase::Vacated { .. }) = site.state.phase_of(site.state.epoch) {
             // A cutover that takes too long is rolled back.
-            let member = if self.random.chance(20) { MemberId::OUTSIDE } else { MEMBER };
+            let member = if self.random.chance(20) { MemberId::SOURCE } else { MEMBER };
             let rows = if self.control == Some(Control::CatchUpSkipped) { self.acknowledged } else { site.rows };
-            self.promotions += u64::from(site.promote(member, AppointReason::Switchover, rows) && member == MEMBER);
+            self.promotions += u64::from(site.promote(member, PromotionReason::Switchover, rows) && member == MEMBER);
         }
     }
 
-    fn begin(&mut self, site: usize) {
+    fn start_attempt(&mut self, site: usize) {
         let (term, epoch) = (self.terms[site], self.sites[site].state.epoch);
         let is_busy = self.attempts.iter().any(|attempt| (attempt.site, attempt.term) == (site, term));
         if standby::unconfirmed_hand_over(&self.sites[site].state).is_some() {
-            if standby::serving(&self.sites[1 - site].view()).is_some() {
+            if standby::serving_primary(&self.sites[1 - site].view()).is_some() {
                 self.sites[site].state.apply(Command::Settle { epoch });
             }
-        } else if !is_busy && self.sites[site].state.names(MemberId::OUTSIDE, epoch) {
-            let step = if self.random.chance(50) { Step::SendStop } else { Step::LookIfStopped };
+        } else if !is_busy && self.sites[site].state.is_primary_in(MemberId::SOURCE, epoch) {
+            let step = if self.random.chance(50) { Step::SendStop } else { Step::CheckStopped };
             self.attempts.push(Attempt { site, term, epoch, step });
         }
     }
 
     fn advance(&mut self, attempt: &Attempt) -> Option<Step> {
-        let leads = self.terms[attempt.site] == attempt.term;
+        let is_leader = self.terms[attempt.site] == attempt.term;
         let [own, other] = self.sites.get_disjoint_mut([attempt.site, 1 - attempt.site]).ok()?;
         match &attempt.step {
             Step::SendStop => {
-                let ends = other.state.epoch;
-                other.state.apply(standby::hand_over(&other.state, own.id.clone(), 0)?).is_done().then_some(Step::AwaitStop(ends))
+                let last_epoch = other.state.epoch;
+                other
+                    .state
+                    .apply(standby::hand_over(&other.state, own.id.clone(), 0)?)
+                    .is_done()
+                    .then_some(Step::AwaitStop(last_epoch))
             }
-            Step::AwaitStop(ends) => match standby::final_position(&other.view(), &own.id, *ends) {
-                Some(to) => Some(Step::Vacate(to.held.clone())),
-                None => leads.then_some(Step::AwaitStop(*ends)),
+            Step::AwaitStop(last_epoch) => match standby::final_position(&other.view(), &own.id, *last_epoch) {
+                Some(hand_over) => Some(Step::Vacate(hand_over.held.clone())),
+                None => is_leader.then_some(Step::AwaitStop(*last_epoch)),
             },
-            Step::Vacate(held) => {
-                let (member, position) = (MemberId::OUTSIDE, Some(held.clone()));
-                own.state.apply(leads.then_some(Command::Vacate {
+            Step::Vacate(final_position) => {
+                let (member, position) = (MemberId::SOURCE, Some(final_position.clone()));
+                own.state.apply(is_leader.then_some(Command::Vacate {
                     member,
                     epoch: attempt.epoch,
                     reason: String::new(),
@@ -137,14 +138,14 @@ impl Sites {
                 })?);
                 None
             }
-            Step::LookIfStopped => standby::stopped_for(&other.view(), &own.id).map(Step::AskMajority),
-            Step::AskMajority(epoch) => {
-                let is_permitted = leads && own.state.names(MemberId::OUTSIDE, attempt.epoch);
-                (is_permitted || self.control == Some(Control::PermitSkipped)).then_some(Step::SendTakeBack(*epoch))
+            Step::CheckStopped => standby::stopped_for(&other.view(), &own.id).map(Step::ConfirmQuorum),
+            Step::ConfirmQuorum(epoch) => {
+                let is_permitted = is_leader && own.state.is_primary_in(MemberId::SOURCE, attempt.epoch);
+                (is_permitted || self.control == Some(Control::QuorumSkipped)).then_some(Step::SendResume(*epoch))
             }
-            Step::SendTakeBack(epoch) => {
-                let epoch = if self.control == Some(Control::TakeBackIgnoresEpoch) { other.state.epoch } else { *epoch };
-                other.state.apply(standby::take_back(&other.state, epoch)?);
+            Step::SendResume(epoch) => {
+                let epoch = if self.control == Some(Control::ResumeIgnoresEpoch) { other.state.epoch } else { *epoch };
+                other.state.apply(standby::undo_hand_over(&other.state, epoch)?);
                 None
             }
         }

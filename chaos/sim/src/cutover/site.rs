@@ -1,7 +1,7 @@
 //! One site: the real replicated state, and a counter in place of the data.
 
 use regent_core::position::GtidSet;
-use regent_core::state::{AppointReason, Appointment, Command, Created, HandedOver, MemberInfo, Phase};
+use regent_core::state::{ClusterIdentity, Command, HandedOver, MemberInfo, Phase, PromotionDecision, PromotionReason};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{ClusterState, EngineKind, MemberId, Position, Settings, standby};
 
@@ -26,12 +26,12 @@ impl Site {
     pub(super) fn pair(clocks_ms: [u64; 2]) -> [Self; 2] {
         [0, 1].map(|index| {
             let id = format!("site{index}");
-            let created = Created { name: id.clone(), cluster_id: id.clone(), generation: 1, engine: EngineKind::Mysql };
+            let created = ClusterIdentity { name: id.clone(), cluster_id: id.clone(), generation: 1, engine: EngineKind::Mysql };
             let (settings, members) = (Settings::default(), [(MEMBER, MemberInfo::default())].into());
             let mut site = Self { id, state: ClusterState::default(), rows: 0, clock_ms: clocks_ms[index] };
             if index == 0 {
                 site.state.apply(Command::Create { created, settings, members });
-                site.promote(MEMBER, AppointReason::Bootstrap, 0);
+                site.promote(MEMBER, PromotionReason::Bootstrap, 0);
             } else {
                 site.state.apply(Command::CreateStandby { created, settings, members });
             }
@@ -40,13 +40,13 @@ impl Site {
     }
 
     pub(super) fn is_writable(&self) -> bool {
-        !self.state.stands_by() && self.state.phase_of(self.state.epoch) == Some(&Phase::Serving)
+        !self.state.is_standby() && self.state.phase_of(self.state.epoch) == Some(&Phase::Serving)
     }
 
-    /// The coordinator proposes `member`, which claims to hold `rows`. The state may refuse.
-    pub(super) fn promote(&mut self, member: MemberId, reason: AppointReason, rows: u64) -> bool {
+    /// The coordinator proposes `member`, which claims to have `rows`. Returns `false` if the state machine rejects that.
+    pub(super) fn promote(&mut self, member: MemberId, reason: PromotionReason, rows: u64) -> bool {
         let (origin, system_id, answered, why, phases_ms) = Default::default();
-        let appointment = Appointment {
+        let promotion = PromotionDecision {
             member,
             epoch: self.state.epoch,
             sync_version: self.state.sync.version,
@@ -60,20 +60,20 @@ impl Site {
             at_ms: self.clock_ms,
             phases_ms,
             lost: 0,
-            forced: reason == AppointReason::Forced,
+            forced: reason == PromotionReason::Forced,
             life: None,
         };
-        self.state.apply(Command::Appoint(appointment)).is_done()
+        self.state.apply(Command::Appoint(promotion)).is_done()
             && self.state.apply(Command::Serving { member, epoch: self.state.epoch, phases_ms: Default::default() }).is_done()
     }
 
-    /// The primary stops its writes, and the site becomes the standby of `heir`.
-    pub(super) fn stop_for(&mut self, heir: String) {
+    /// The primary stops its writes, and the site becomes the standby of `successor`.
+    pub(super) fn hand_over(&mut self, successor: String) {
         let (epoch, held) = (self.state.epoch, position(self.rows));
         self.state.apply(Command::Vacate { member: MEMBER, epoch, reason: String::new(), position: Some(held.clone()) });
         self.state.apply(Command::HandOver {
             epoch,
-            to: HandedOver { heir, held },
+            to: HandedOver { heir: successor, held },
             at_ms: self.clock_ms,
             phases_ms: Default::default(),
         });

@@ -1,4 +1,4 @@
-//! What a coordinator wants done.
+//! Carries out the outputs of the coordinator state machine.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -10,41 +10,38 @@ use regent_core::state::Applied;
 use super::{World, node_of};
 use crate::clock::MS;
 use crate::control::Control;
-use crate::node::AnswerTo;
+use crate::node::ReplyTo;
 
-/// A proposal waits this long for its outcome.
-const PROPOSE: u64 = 2000 * MS;
-
-// === impl World ===
+const PROPOSE_TIMEOUT: u64 = 2000 * MS;
 
 impl World {
-    pub(super) fn coordinate(&mut self, node: usize, incarnation: u64, term: u64, output: Output) {
+    pub(super) fn on_coordinator_output(&mut self, node: usize, incarnation: u64, term: u64, output: Output) {
         match output {
             Output::Read { id } => self.read_index(node, incarnation, term, id),
-            Output::Reply { token, reply } => self.reply(node, token, reply),
+            Output::Reply { token, reply } => self.send_renew_reply(node, token, reply),
             Output::Send { to, order } => self.send_order(node, incarnation, term, node_of(to), order),
             Output::Propose { id, proposal } => {
                 self.log(node, "propose", || proposal.to_string());
-                // A leader that a majority has not answered for a moment takes nothing, and may stay the leader.
-                if !self.calm && self.random.chance(3) {
+                // A leader that briefly loses its majority rejects proposals, but may remain the leader.
+                if !self.faults_off && self.random.chance(3) {
                     self.after(1, move |world| {
-                        world.coordinator_in(node, incarnation, term, Input::Proposed { id, applied: None })
+                        world.step_coordinator(node, incarnation, term, Input::Proposed { id, applied: None })
                     });
                     return;
                 }
-                let told = Rc::new(Cell::new(false));
-                let tell = Rc::clone(&told);
+                let replied = Rc::new(Cell::new(false));
+                let replied_flag = Rc::clone(&replied);
                 let reply = move |world: &mut World, applied: Applied| {
-                    tell.set(true);
+                    replied_flag.set(true);
                     if let Applied::Rejected(_) = &applied {
-                        world.coverage.note("appointments refused");
+                        world.coverage.hit("appointments refused");
                     }
-                    world.coordinator_in(node, incarnation, term, Input::Proposed { id, applied: Some(applied) });
+                    world.step_coordinator(node, incarnation, term, Input::Proposed { id, applied: Some(applied) });
                 };
                 self.raft_propose(node, term, *proposal, Some(Box::new(reply)));
-                self.after(PROPOSE, move |world| {
-                    if !told.get() {
-                        world.coordinator_in(node, incarnation, term, Input::Proposed { id, applied: None });
+                self.after(PROPOSE_TIMEOUT, move |world| {
+                    if !replied.get() {
+                        world.step_coordinator(node, incarnation, term, Input::Proposed { id, applied: None });
                     }
                 });
             }
@@ -54,7 +51,7 @@ impl World {
             }
             Output::Log(line) => {
                 if line.contains("is cancelled") {
-                    self.coverage.note("replacements called off");
+                    self.coverage.hit("replacements called off");
                 }
                 self.log(node, "decides", || line);
             }
@@ -62,70 +59,70 @@ impl World {
     }
 
     fn send_order(&mut self, node: usize, incarnation: u64, term: u64, to: usize, order: Order) {
-        let lifts = matches!(order, Order::Follow { .. } | Order::Promote { .. });
-        let back = AnswerTo { node, incarnation, term, ballot: order.ballot(), lifts };
+        let unfreezes = matches!(order, Order::Follow { .. } | Order::Promote { .. });
+        let reply_to = ReplyTo { node, incarnation, term, ballot: order.ballot(), unfreezes };
         self.log(node, "order", || format!("to m{}: {order:?}", to + 1));
-        if self.is_off(Control::AnswerOfAnOlderFreeze)
+        if self.has_control(Control::AnswerOfAnOlderFreeze)
             && let Order::Freeze { ballot, epoch, .. } = &order
-            && let Some(mut frozen) = self.nodes[to].stale_answer.clone()
+            && let Some(mut frozen) = self.nodes[to].stale_reply.clone()
         {
             (frozen.ballot, frozen.epoch) = (*ballot, *epoch);
             let answer = Some(Answer::Frozen(Box::new(frozen)));
             let input = Input::Answered { from: super::id_of(to), ballot: *ballot, answer };
-            self.after(MS, move |world| world.coordinator_in(node, incarnation, term, input));
+            self.after(MS, move |world| world.step_coordinator(node, incarnation, term, input));
             return;
         }
-        self.send(node, to, move |world| world.take_order(to, back, order.clone()));
+        self.send(node, to, move |world| world.receive_order(to, reply_to, order.clone()));
     }
 
-    /// Asks everybody whether this term is still the newest; a majority that says so confirms the leader.
+    /// Asks all peers whether `term` is still the newest. A majority confirms the leader.
     fn read_index(&mut self, node: usize, incarnation: u64, term: u64, id: u64) {
-        if self.is_off(Control::QuorumSkipped) || self.quorum() == 1 {
-            self.after(MS, move |world| world.coordinator_in(node, incarnation, term, Input::ReadDone { id, ok: true }));
+        if self.has_control(Control::QuorumSkipped) || self.quorum() == 1 {
+            self.after(MS, move |world| world.step_coordinator(node, incarnation, term, Input::ReadDone { id, ok: true }));
             return;
         }
         let quorum = self.quorum();
         let confirmed = Rc::new(Cell::new(1_usize));
-        let told = Rc::new(Cell::new(false));
+        let replied = Rc::new(Cell::new(false));
         for peer in (0..self.nodes.len()).filter(|peer| *peer != node) {
-            let (confirmed, told) = (Rc::clone(&confirmed), Rc::clone(&told));
-            let asked = Rc::new(Cell::new(false));
+            let (confirmed, replied) = (Rc::clone(&confirmed), Rc::clone(&replied));
+            let delivered = Rc::new(Cell::new(false));
             self.send(node, peer, move |world| {
-                if asked.replace(true) {
+                if delivered.replace(true) {
                     return;
                 }
-                let (confirmed, told) = (Rc::clone(&confirmed), Rc::clone(&told));
+                let (confirmed, replied) = (Rc::clone(&confirmed), Rc::clone(&replied));
                 world.confirm(peer, term, node, move |world| {
                     confirmed.set(confirmed.get() + 1);
-                    if confirmed.get() >= quorum && !told.replace(true) {
-                        world.coordinator_in(node, incarnation, term, Input::ReadDone { id, ok: true });
+                    if confirmed.get() >= quorum && !replied.replace(true) {
+                        world.step_coordinator(node, incarnation, term, Input::ReadDone { id, ok: true });
                     }
                 });
             });
         }
         let timeout = self.raft.newest().settings.rpc_timeout_ms * MS;
         self.after(timeout, move |world| {
-            if !told.replace(true) {
-                world.coordinator_in(node, incarnation, term, Input::ReadDone { id, ok: false });
+            if !replied.replace(true) {
+                world.step_coordinator(node, incarnation, term, Input::ReadDone { id, ok: false });
             }
         });
     }
 
-    /// A peer confirms `term`, once it is awake, unless it has seen a newer one.
-    fn confirm(&mut self, peer: usize, term: u64, leader: usize, tell: impl FnOnce(&mut World) + 'static) {
+    /// A peer confirms `term` after any pause, unless it has seen a newer one.
+    fn confirm(&mut self, peer: usize, term: u64, leader: usize, on_confirm: impl FnOnce(&mut World) + 'static) {
         let paused = self.nodes[peer].paused_until;
         if paused > self.now {
-            self.after(paused - self.now, move |world| world.confirm(peer, term, leader, tell));
+            self.after(paused - self.now, move |world| world.confirm(peer, term, leader, on_confirm));
             return;
         }
         if self.nodes[peer].agent.is_none() || self.nodes[peer].term_seen > term {
             return;
         }
         self.nodes[peer].term_seen = term;
-        let once = Cell::new(Some(tell));
+        let once = Cell::new(Some(on_confirm));
         self.send(peer, leader, move |world| {
-            if let Some(tell) = once.take() {
-                tell(world);
+            if let Some(on_confirm) = once.take() {
+                on_confirm(world);
             }
         });
     }

@@ -1,4 +1,4 @@
-//! Writes and their acknowledgements, opening and closing, start and end of server processes.
+//! Simulated servers: writes and acknowledgements, allowing and blocking writes, process start and exit.
 
 use regent_core::Epoch;
 use regent_core::member::Fence;
@@ -8,17 +8,15 @@ use super::{World, id_of};
 use crate::check::{fenced_before_promote, one_writer};
 use crate::clock::MS;
 use crate::control::Control;
-use crate::server::{Process, Receiver, Waiting, WriteId};
-
-// === impl World ===
+use crate::server::{Process, Receiver, WaitingCommit, WriteId};
 
 impl World {
-    /// Clients try every server: a stale primary is found out only by those who still talk to it.
+    /// Clients try every server, because only a write to a stale primary exposes it.
     pub(super) fn clients_write(&mut self) {
         for node in 0..self.nodes.len() {
             let server = &self.nodes[node].server;
-            let takes = server.answers(self.now) && server.process.as_ref().is_some_and(|process| process.writable.is_some());
-            if takes {
+            let accepts = server.responds(self.now) && server.process.as_ref().is_some_and(|process| process.writable.is_some());
+            if accepts {
                 self.write(node, true);
             }
         }
@@ -26,154 +24,155 @@ impl World {
         self.after(pause, Self::clients_write);
     }
 
-    /// Executes one write on a server; returns its number.
-    pub(super) fn write(&mut self, node: usize, client: bool) -> WriteId {
-        let id = WriteId::try_from(self.fresh()).unwrap_or(WriteId::MAX);
+    /// Executes one write on a server.
+    pub(super) fn write(&mut self, node: usize, from_client: bool) -> WriteId {
+        let id = WriteId::try_from(self.next_id()).unwrap_or(WriteId::MAX);
         let index = self.nodes[node].server.execute(id);
         let Some(process) = &mut self.nodes[node].server.process else { return id };
-        if process.rule > 0 {
-            process.waiting.push(Waiting { id, index, client, by: std::collections::BTreeSet::new() });
-        } else if client {
+        if process.required_acks > 0 {
+            process.waiting.push(WaitingCommit { id, index, from_client, acked_by: std::collections::BTreeSet::new() });
+        } else if from_client {
             self.acknowledge(node, id);
         }
-        self.pump(node);
+        self.send_batches(node);
         id
     }
 
-    /// A client is told that its write is safe.
+    /// Acknowledges a write to its client, and checks the invariants.
     pub(super) fn acknowledge(&mut self, node: usize, id: WriteId) {
         let machine = &self.nodes[node];
         let Some(epoch) = machine.server.process.as_ref().map(|process| process.epoch) else { return };
-        let me = id_of(node);
+        let member = id_of(node);
         let armed = machine.supervisor.and_then(|supervisor| supervisor.armed);
-        let leased = one_writer::leased(me, epoch, armed, machine.clock.read(self.now));
+        let leased = one_writer::check_lease(member, epoch, armed, machine.clock.read(self.now));
         let newest = self.raft.newest();
         let (newest_epoch, primary) =
             (newest.epoch, newest.primary.as_ref().map_or(node, |primary| super::node_of(primary.member)));
         let server = &self.nodes[primary].server;
-        // Until it has opened, nothing is lost: it may have to forgo its appointment.
-        let opened = server.process.as_ref().is_some_and(|process| process.epoch == newest_epoch);
-        let newest_epoch = if self.options.memory && !opened { epoch } else { newest_epoch };
-        let held = &server.data.held;
-        let acked = self.checks.acked.acknowledged((me, epoch), id, newest_epoch, held);
-        let vacated = self.checks.vacated.writes(me, epoch);
+        // Nothing is lost before the new primary is writable, because it may still decline the promotion.
+        let has_served = server.process.as_ref().is_some_and(|process| process.epoch == newest_epoch);
+        let newest_epoch = if self.options.memory_acks && !has_served { epoch } else { newest_epoch };
+        let writes = &server.data.write_ids;
+        let acked = self.checks.acked.on_ack((member, epoch), id, newest_epoch, writes);
+        let vacated = self.checks.vacated.on_write(member, epoch);
         if self.options.durability != Durability::Async {
-            self.checks.judge("no_acked_loss", acked);
+            self.checks.record("no_acked_loss", acked);
         }
-        self.checks.judge("one_writer", leased);
-        self.checks.judge("vacated_is_final", vacated);
+        self.checks.record("one_writer", leased);
+        self.checks.record("vacated_is_final", vacated);
     }
 
-    /// Acknowledges every waiting commit that has what it waits for.
-    pub(super) fn settle(&mut self, node: usize) {
+    /// Completes every waiting commit that has enough replica acknowledgements.
+    pub(super) fn finish_commits(&mut self, node: usize) {
         let Some(process) = &mut self.nodes[node].server.process else { return };
-        let rule = process.rule as usize;
-        let (ready, waiting) = std::mem::take(&mut process.waiting).into_iter().partition(|write| write.by.len() >= rule);
+        let required = process.required_acks as usize;
+        let (ready, waiting) =
+            std::mem::take(&mut process.waiting).into_iter().partition(|write| write.acked_by.len() >= required);
         process.waiting = waiting;
-        let ready: Vec<Waiting> = ready;
-        for write in ready.into_iter().filter(|write| write.client) {
+        let ready: Vec<WaitingCommit> = ready;
+        for write in ready.into_iter().filter(|write| write.from_client) {
             self.acknowledge(node, write.id);
         }
     }
 
     /// Sets how many acknowledgements commits wait for; 0 releases those that wait.
-    pub(super) fn set_rule(&mut self, node: usize, required_acks: u32) {
+    pub(super) fn set_required_acks(&mut self, node: usize, required_acks: u32) {
         let Some(process) = &mut self.nodes[node].server.process else { return };
-        process.rule = required_acks;
-        self.settle(node);
+        process.required_acks = required_acks;
+        self.finish_commits(node);
     }
 
-    /// The server becomes writable.
-    pub(super) fn open(&mut self, node: usize, epoch: Epoch) {
-        let me = id_of(node);
-        let able = self.able();
+    pub(super) fn allow_writes(&mut self, node: usize, epoch: Epoch) {
+        let member = id_of(node);
+        let writers = self.writers();
         let machine = &self.nodes[node];
         let armed = machine.supervisor.and_then(|supervisor| supervisor.armed);
-        let leased = one_writer::leased(me, epoch, armed, machine.clock.read(self.now));
-        let opened = self.checks.epochs.opened(me, epoch);
-        let vacated = self.checks.vacated.writes(me, epoch);
-        let promised = self.checks.promises.opens(me, epoch);
-        if self.may_decline() {
-            self.holds_acknowledged(node, epoch);
+        let leased = one_writer::check_lease(member, epoch, armed, machine.clock.read(self.now));
+        let epoch_order = self.checks.epochs.on_writable(member, epoch);
+        let vacated = self.checks.vacated.on_write(member, epoch);
+        let freeze_kept = self.checks.freezes.on_writable(member, epoch);
+        if self.defers_data_check() {
+            self.check_acked_writes(node, epoch);
         }
-        self.checks.judge("fenced_before_promote", fenced_before_promote::check(me, epoch, &able));
-        self.checks.judge("one_writer", leased);
-        self.checks.judge("epochs_grow", opened);
-        self.checks.judge("vacated_is_final", vacated);
-        self.checks.judge("promise_kept", promised);
-        self.judge_served_data(node, epoch);
+        self.checks.record("fenced_before_promote", fenced_before_promote::check(member, epoch, &writers));
+        self.checks.record("one_writer", leased);
+        self.checks.record("epochs_grow", epoch_order);
+        self.checks.record("vacated_is_final", vacated);
+        self.checks.record("promise_kept", freeze_kept);
+        self.check_served_data(node, epoch);
         if let Some(process) = &mut self.nodes[node].server.process {
             process.writable = Some(epoch);
             process.epoch = epoch;
-            process.open = true;
+            process.admits_clients = true;
         }
         self.log(node, "writable", || epoch.to_string());
     }
 
-    /// No new writes; what waits goes on waiting.
-    pub(super) fn close(&mut self, node: usize) {
+    /// Commits that are already waiting keep waiting.
+    pub(super) fn block_writes(&mut self, node: usize) {
         if let Some(process) = &mut self.nodes[node].server.process {
             process.writable = None;
         }
     }
 
     pub(super) fn start_process(&mut self, node: usize) {
-        let pid = self.fresh();
-        let received = self.nodes[node].server.data.upstream;
-        if received.is_some() && self.is_off(Control::ReceivedIsLost) {
+        let pid = self.next_id();
+        let last_upstream = self.nodes[node].server.data.upstream;
+        if last_upstream.is_some() && self.has_control(Control::ReceivedIsLost) {
             self.nodes[node].server.truncate(3);
         }
-        let by_itself = received.filter(|_| self.is_off(Control::ReconnectsByItself));
-        let receiver = by_itself.map(|upstream| Receiver {
+        let reconnect_to = last_upstream.filter(|_| self.has_control(Control::ReconnectsByItself));
+        let receiver = reconnect_to.map(|upstream| Receiver {
             upstream,
             acknowledges: true,
             unsynced: false,
             connection: None,
-            heard: self.now,
+            heard_at: self.now,
         });
         self.nodes[node].server.process = Some(Process {
             pid,
             writable: None,
             epoch: Epoch(0),
-            rule: 0,
+            required_acks: 0,
             waiting: Vec::new(),
             receiver,
             attached: std::collections::BTreeMap::new(),
-            open: false,
+            admits_clients: false,
             hung_until: 0,
             suspended: false,
         });
         self.log(node, "server", || "runs".to_owned());
     }
 
-    /// SIGKILL, or the end of a clean stop: the agent hears of it, if it is the same that ran then.
+    /// The process exits by SIGKILL or a clean stop. Only the agent incarnation that is running now is notified.
     pub(super) fn stop_process(&mut self, node: usize) {
         if self.nodes[node].server.process.is_none() {
             return;
         }
-        if self.is_off(Control::KillReleases) && self.nodes[node].server.answers(self.now) {
-            self.set_rule(node, 0);
+        if self.has_control(Control::KillReleases) && self.nodes[node].server.responds(self.now) {
+            self.set_required_acks(node, 0);
         }
-        // A known limit: who is just being promoted would be the only one that may take over, and nobody could help it.
+        // Known limit: a server in mid-promotion must not need recovery. It would be the only candidate, with no primary to
+        // receive from.
         let promoted = self.nodes[node].record.promoted;
-        let ended = self.nodes[node].server.process.take();
+        let exited = self.nodes[node].server.process.take();
         if let Some(supervisor) = &mut self.nodes[node].supervisor {
             supervisor.fence = Fence::Kill;
         }
-        self.coverage.note("servers ended");
-        let closes = ended.is_some_and(|process| match process.writable {
+        self.coverage.hit("servers ended");
+        let may_need_recovery = exited.is_some_and(|process| match process.writable {
             Some(epoch) => promoted == Some(epoch),
             None => process.receiver.is_some(),
         });
-        // Only PostgreSQL's servers start so, and its replicas acknowledge what is on their disks.
-        // A known limit: such a replica needs a primary to start, so it cannot be the survivor of a quorum loss.
-        if closes
+        // Only PostgreSQL starts this way, and its replicas acknowledge from disk. Known limit: such a replica needs a primary to
+        // start, so it cannot be the survivor of a quorum loss.
+        if may_need_recovery
             && self.random.chance(10)
-            && !self.options.memory
+            && !self.options.memory_acks
             && self.options.maintenance != Some(crate::Maintenance::QuorumLoss)
         {
-            self.nodes[node].server.data.closed = true;
-            self.coverage.note("starts that let nobody in");
+            self.nodes[node].server.data.needs_recovery = true;
+            self.coverage.hit("starts that let nobody in");
         }
         self.log(node, "server", || "has ended".to_owned());
         let Some(incarnation) = self.nodes[node].agent.as_ref().map(|agent| agent.incarnation) else { return };
@@ -183,7 +182,7 @@ impl World {
         let delay = self.random.within(500, 10 * MS);
         self.after(delay, move |world| {
             let reason = "killed".to_owned();
-            world.member_in(node, incarnation, regent_core::member::Input::Exited { reason });
+            world.step_member(node, incarnation, regent_core::member::Input::Exited { reason });
         });
     }
 }

@@ -1,4 +1,4 @@
-//! Agents, supervisors and their switches: start, crash, arm, fire.
+//! Starts and crashes agents and supervisors, and simulates the dead-man's switch.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,14 +11,12 @@ use crate::clock::MS;
 use crate::control::Control;
 use crate::node::{Agent, Supervisor};
 
-// === impl World ===
-
 impl World {
     pub(super) fn start_supervisor(&mut self, node: usize) {
         if self.nodes[node].witness || self.nodes[node].supervisor.is_some() || self.is_lost(node) {
             return;
         }
-        let nonce = Nonce(self.random.number());
+        let nonce = Nonce(self.random.next_u64());
         self.nodes[node].supervisor =
             Some(Supervisor { nonce, armed: None, newest: Epoch(0), fired: Epoch(0), fence: Fence::Kill });
         self.log(node, "supervisor", || "runs".to_owned());
@@ -46,26 +44,26 @@ impl World {
         };
         machine.agent = Some(Agent {
             incarnation,
-            ticked: self.now,
+            last_tick: self.now,
             member: Member::new(config, machine.record.clone()),
             coordinator: None,
-            leading: None,
-            answers: BTreeMap::new(),
+            leader_term: None,
+            pending_orders: BTreeMap::new(),
             renewals: BTreeMap::new(),
             next_token: 0,
             generation: 0,
             newest_request: 0,
-            ends_heard: 0,
+            exit_count: 0,
         });
         machine.heard_at = self.now;
         machine.disk_busy_until = self.now;
-        // What was applied last may not have reached the disk: the state is older for a while than it was before.
+        // The last applied entries may not have reached the disk, so the replicated state briefly goes back.
         if self.random.chance(50) {
-            let back = usize::try_from(self.random.within(1, 4)).unwrap_or(1);
-            machine.applied = machine.applied.saturating_sub(back);
+            let unflushed = usize::try_from(self.random.within(1, 4)).unwrap_or(1);
+            machine.applied = machine.applied.saturating_sub(unflushed);
         }
         self.log(node, "agent", || format!("runs, start {incarnation}"));
-        self.tell_state(node);
+        self.publish_state(node);
         self.after(MS, move |world| {
             world.connect(node, incarnation);
             world.agent_tick(node, incarnation);
@@ -73,27 +71,27 @@ impl World {
         });
     }
 
-    /// The agent connects to the supervisor and hears how things are.
+    /// The agent connects to the supervisor and receives its status.
     fn connect(&mut self, node: usize, incarnation: u64) {
         let Some(supervisor) = self.nodes[node].supervisor else { return };
         let running = self.nodes[node].server.process.is_some();
         if running && supervisor.armed.is_some() {
-            self.coverage.note("servers adopted");
+            self.coverage.hit("servers adopted");
         }
         let empty = !self.nodes[node].server.data.initialised;
         let (can_suspend, suspended) = (!self.options.old_supervisors, self.is_suspended(node));
-        self.member_in(node, incarnation, Input::Switch { can_suspend, suspended, exempt: supervisor.fence == Fence::Never });
+        self.step_member(node, incarnation, Input::Switch { can_suspend, suspended, exempt: supervisor.fence == Fence::Never });
         let input = Input::SupervisorUp { nonce: supervisor.nonce, running, armed: supervisor.armed, empty };
-        self.member_in(node, incarnation, input);
+        self.step_member(node, incarnation, input);
     }
 
-    /// The agent dies; a record that was being written is on disk or is not.
+    /// A record that was being written may or may not reach the disk.
     pub(super) fn crash_agent(&mut self, node: usize) {
         if self.nodes[node].agent.take().is_none() {
             return;
         }
-        let reached = self.random.chance(50) && !self.is_off(Control::RecordForgotten);
-        if let Some(record) = self.nodes[node].writing.take().filter(|_| reached) {
+        let persisted = self.random.chance(50) && !self.has_control(Control::RecordForgotten);
+        if let Some(record) = self.nodes[node].pending_record.take().filter(|_| persisted) {
             self.nodes[node].record = record;
         }
         if self.raft.leader == Some(node) {
@@ -102,8 +100,8 @@ impl World {
         self.log(node, "agent", || "has died".to_owned());
     }
 
-    /// The agent has ended as it was asked to, and is started again.
-    pub(super) fn agent_done(&mut self, node: usize) {
+    /// The agent exits on request, and is restarted.
+    pub(super) fn restart_agent(&mut self, node: usize) {
         self.after(0, move |world| world.crash_agent(node));
         self.after(500 * MS, move |world| world.start_agent(node));
     }
@@ -118,26 +116,26 @@ impl World {
         if let Some(incarnation) = self.nodes[node].agent.as_ref().map(|agent| agent.incarnation) {
             self.after(MS, move |world| {
                 if world.nodes[node].supervisor.is_none() {
-                    world.member_in(node, incarnation, Input::SupervisorDown);
+                    world.step_member(node, incarnation, Input::SupervisorDown);
                 }
             });
         }
     }
 
-    /// The agent asks for a kill; where nothing runs, it is told so.
-    pub(super) fn kill_asked(&mut self, node: usize, incarnation: u64) {
+    /// Handles the agent's request to kill the server. Replies `NotRunning` if there is none.
+    pub(super) fn on_kill_request(&mut self, node: usize, incarnation: u64) {
         if self.nodes[node].supervisor.is_none() {
             return;
         }
-        if self.is_off(Control::EndToldEarly) {
+        if self.has_control(Control::EndToldEarly) {
             let reason = "killed".to_owned();
-            self.member_in(node, incarnation, Input::Exited { reason });
+            self.step_member(node, incarnation, Input::Exited { reason });
             self.after(800 * MS, move |world| world.stop_process(node));
         } else if self.nodes[node].server.process.is_some() {
             self.stop_process(node);
         } else {
             let reason = "was not running".to_owned();
-            self.member_in(node, incarnation, Input::NotRunning { reason });
+            self.step_member(node, incarnation, Input::NotRunning { reason });
         }
     }
 
@@ -156,7 +154,7 @@ impl World {
         }
         let now = self.nodes[node].clock.read(self.now);
         let (budget, is_suspended) = (self.kill_budget(), self.is_suspended(node));
-        let fence = if self.is_off(Control::ExemptBesideOtherVoters) { Fence::Never } else { fence };
+        let fence = if self.has_control(Control::ExemptBesideOtherVoters) { Fence::Never } else { fence };
         let Some(supervisor) = self.nodes[node].supervisor.as_mut().filter(|supervisor| supervisor.nonce == nonce) else {
             return;
         };
@@ -164,18 +162,19 @@ impl World {
         let ok = is_current && epoch > supervisor.fired && deadline.left_for_holder(now) > budget;
         if ok {
             (supervisor.newest, supervisor.fence) = (epoch, fence);
-            let later = supervisor.armed.filter(|(of, _)| *of == epoch).map_or(deadline, |(_, old)| old.later(deadline));
+            let later =
+                supervisor.armed.filter(|(armed_for, _)| *armed_for == epoch).map_or(deadline, |(_, old)| old.later(deadline));
             supervisor.armed = Some((epoch, later));
             self.resume(node);
             self.watch_switch(node, nonce, epoch, later);
         }
         let delay = self.random.within(50, MS);
-        self.after(delay, move |world| world.member_in(node, incarnation, Input::Armed { epoch, deadline, ok }));
+        self.after(delay, move |world| world.step_member(node, incarnation, Input::Armed { epoch, deadline, ok }));
     }
 
     pub(super) fn disarm(&mut self, node: usize, epoch: Epoch) {
         if let Some(supervisor) = &mut self.nodes[node].supervisor
-            && supervisor.armed.is_some_and(|(of, _)| of == epoch)
+            && supervisor.armed.is_some_and(|(armed_for, _)| armed_for == epoch)
         {
             supervisor.armed = None;
             if self.is_suspended(node) {
@@ -188,7 +187,7 @@ impl World {
         Duration::from_millis(self.raft.newest().settings.kill_budget_ms)
     }
 
-    /// The switch looks at both clocks until its time has come.
+    /// The dead-man's switch polls both clocks until the deadline is due.
     fn watch_switch(&mut self, node: usize, nonce: Nonce, epoch: Epoch, deadline: Deadline) {
         let due = deadline.earlier_by(self.kill_budget());
         let wait = self.nodes[node].clock.until(self.now, due).min(50 * MS);
@@ -215,10 +214,11 @@ impl World {
         });
     }
 
+    /// The dead-man's switch kills the server.
     pub(super) fn fire(&mut self, node: usize, epoch: Epoch) {
         let Some(supervisor) = &mut self.nodes[node].supervisor else { return };
         (supervisor.armed, supervisor.fired) = (None, epoch);
-        self.coverage.note("switch fired");
+        self.coverage.hit("switch fired");
         self.log(node, "switch", || format!("fires for {epoch}"));
         self.stop_process(node);
     }

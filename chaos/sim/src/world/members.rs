@@ -1,4 +1,4 @@
-//! What a member wants done.
+//! Carries out the outputs of the member state machine.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -11,19 +11,16 @@ use regent_core::{MemberId, coordinator, member};
 use super::{World, id_of, node_of};
 use crate::clock::MS;
 use crate::control::Control;
-use crate::node::AnswerTo;
+use crate::node::ReplyTo;
 
-/// A proposal waits this long for its outcome.
-const PROPOSE: u64 = 2000 * MS;
-/// The deadline of a probe of a silent primary.
-const PROBE_PRIMARY: u64 = 800 * MS;
-/// Attempts to tell the leader of the end of a server.
+const PROPOSE_TIMEOUT: u64 = 2000 * MS;
+/// The timeout for probing an unreachable primary.
+const PROBE_TIMEOUT: u64 = 800 * MS;
+/// Attempts to notify the leader of a server exit.
 const NOTICE_ATTEMPTS: u32 = 10;
 
-// === impl World ===
-
 impl World {
-    pub(super) fn act(&mut self, node: usize, incarnation: u64, output: Output) {
+    pub(super) fn on_member_output(&mut self, node: usize, incarnation: u64, output: Output) {
         match output {
             Output::Persist { seq, record } => self.persist(node, incarnation, seq, record),
             Output::Op { id, op } => self.run_op(node, incarnation, id, op),
@@ -34,7 +31,7 @@ impl World {
                 let Some(fence) = self.nodes[node].agent.as_ref().map(|agent| agent.member.fence()) else { return };
                 self.after(delay, move |world| world.arm(node, incarnation, nonce, (epoch, deadline), fence));
             }
-            Output::Suspend { epoch } => self.after(50, move |world| world.suspend_asked(node, epoch)),
+            Output::Suspend { epoch } => self.after(50, move |world| world.on_suspend_request(node, epoch)),
             Output::Disarm { epoch } => {
                 let delay = self.random.within(50, 1500);
                 self.after(delay, move |world| world.disarm(node, epoch));
@@ -42,66 +39,66 @@ impl World {
             Output::Kill { reason } => {
                 self.log(node, "kill", || reason.clone());
                 let delay = self.random.within(300, 3000);
-                self.after(delay, move |world| world.kill_asked(node, incarnation));
+                self.after(delay, move |world| world.on_kill_request(node, incarnation));
             }
             Output::ProbePrimary(primary) => self.probe_primary(node, incarnation, primary),
             Output::Renew(renew) => self.renew(node, incarnation, *renew),
             Output::Notice(notice) => {
                 if let NoticeKind::Vacated { .. } = &notice.what {
-                    self.checks.vacated.said(id_of(node), notice.epoch);
+                    self.checks.vacated.on_vacate(id_of(node), notice.epoch);
                 }
-                self.notice(node, incarnation, notice, NOTICE_ATTEMPTS);
+                self.send_notice(node, incarnation, notice, NOTICE_ATTEMPTS);
             }
-            Output::Answer { token, answer } => self.answer(node, token, answer),
+            Output::Answer { token, answer } => self.send_order_reply(node, token, answer),
             Output::Propose { id, proposal } => self.propose(node, incarnation, id, *proposal),
-            // Its operations ask nobody.
+            // The simulation has no routers, and does not interrupt running operations.
             Output::Announce(_) | Output::Supersede => {}
-            Output::Done => self.agent_done(node),
+            Output::Done => self.restart_agent(node),
         }
     }
 
     fn probe_primary(&mut self, node: usize, incarnation: u64, primary: MemberId) {
         let host = &self.nodes[node_of(primary)];
-        let (responder, took) = match self.network.connects(node, node_of(primary)) {
-            true if host.server.answers(self.now) => (Responder::Server, MS),
-            true if host.is_awake(self.now) => (Responder::Agent, PROBE_PRIMARY),
-            _ => (Responder::Nobody, PROBE_PRIMARY),
+        let (responder, delay) = match self.network.connects(node, node_of(primary)) {
+            true if host.server.responds(self.now) => (Responder::Server, MS),
+            true if host.is_awake(self.now) => (Responder::Agent, PROBE_TIMEOUT),
+            _ => (Responder::Neither, PROBE_TIMEOUT),
         };
-        self.after(took, move |world| world.member_in(node, incarnation, Input::PrimaryProbed { primary, responder }));
+        self.after(delay, move |world| world.step_member(node, incarnation, Input::PrimaryProbed { primary, responder }));
     }
 
     fn persist(&mut self, node: usize, incarnation: u64, seq: u64, record: Record) {
-        let took = self.random.within(200, 3000) * self.nodes[node].disk_slow;
+        let delay = self.random.within(200, 3000) * self.nodes[node].disk_slowdown;
         let machine = &mut self.nodes[node];
-        let done = machine.disk_busy_until.max(self.now) + took;
-        machine.disk_busy_until = done;
+        let done_at = machine.disk_busy_until.max(self.now) + delay;
+        machine.disk_busy_until = done_at;
         let is_unrecorded = self.options.control == Some(Control::SwapNotRecorded);
         let record = if is_unrecorded { Record { exchange: None, ..record } } else { record };
-        machine.writing = Some(record.clone());
-        let forgets = self.options.control == Some(Control::RecordForgotten);
-        self.after(done - self.now, move |world| {
+        machine.pending_record = Some(record.clone());
+        let is_dropped = self.options.control == Some(Control::RecordForgotten);
+        self.after(done_at - self.now, move |world| {
             if world.nodes[node].agent.as_ref().is_some_and(|agent| agent.incarnation == incarnation) {
-                if !forgets {
+                if !is_dropped {
                     world.nodes[node].record = record;
                 }
-                world.member_in(node, incarnation, Input::Persisted { seq });
+                world.step_member(node, incarnation, Input::Persisted { seq });
             }
         });
     }
 
     fn renew(&mut self, node: usize, incarnation: u64, renew: Renew) {
         if renew.report.vacated.0 > 0 {
-            self.checks.vacated.said(id_of(node), renew.report.vacated);
+            self.checks.vacated.on_vacate(id_of(node), renew.report.vacated);
         }
         let machine = &mut self.nodes[node];
         let Some(agent) = &mut machine.agent else { return };
         agent.newest_request = renew.request;
         let leader = if agent.coordinator.is_some() { Some(node) } else { machine.leader_hint.filter(|hint| *hint != node) };
         let Some(leader) = leader else { return };
-        self.send(node, leader, move |world| world.take_renew(leader, (node, incarnation), renew.clone()));
+        self.send(node, leader, move |world| world.receive_renew(leader, (node, incarnation), renew.clone()));
     }
 
-    fn take_renew(&mut self, leader: usize, from: (usize, u64), renew: Renew) {
+    fn receive_renew(&mut self, leader: usize, from: (usize, u64), renew: Renew) {
         let Some(agent) = &mut self.nodes[leader].agent else { return };
         let Some((term, _)) = &agent.coordinator else { return };
         let (term, incarnation) = (*term, agent.incarnation);
@@ -109,61 +106,60 @@ impl World {
         let token = agent.next_token;
         agent.renewals.insert(token, from);
         let input = coordinator::Input::Renew { token, renew: Box::new(renew) };
-        self.coordinator_in(leader, incarnation, term, input);
+        self.step_coordinator(leader, incarnation, term, input);
     }
 
-    pub(super) fn reply(&mut self, leader: usize, token: u64, reply: RenewReply) {
+    pub(super) fn send_renew_reply(&mut self, leader: usize, token: u64, reply: RenewReply) {
         let Some(agent) = &mut self.nodes[leader].agent else { return };
         let Some((to, incarnation)) = agent.renewals.remove(&token) else { return };
         self.send(leader, to, move |world| {
-            if world.is_off(Control::GrantMatchesAnyRequest) {
+            if world.has_control(Control::GrantMatchesAnyRequest) {
                 world.misattribute(to, incarnation, reply.clone());
             } else {
-                world.member_in(to, incarnation, Input::Renewed(reply.clone()));
+                world.step_member(to, incarnation, Input::Renewed(reply.clone()));
             }
         });
     }
 
-    /// Negative control: the answer comes late, and passes for one to the newest request.
+    /// Negative control: the reply arrives late and is matched to the newest request.
     fn misattribute(&mut self, to: usize, incarnation: u64, mut reply: RenewReply) {
-        let late = self.random.within(0, 800) * MS;
-        self.after(late, move |world| {
+        let delay = self.random.within(0, 800) * MS;
+        self.after(delay, move |world| {
             if let (RenewReply::Granted { request, .. }, Some(agent)) = (&mut reply, &world.nodes[to].agent) {
                 *request = agent.newest_request;
             }
-            world.member_in(to, incarnation, Input::Renewed(reply));
+            world.step_member(to, incarnation, Input::Renewed(reply));
         });
     }
 
-    fn notice(&mut self, node: usize, incarnation: u64, notice: Notice, attempts: u32) {
+    fn send_notice(&mut self, node: usize, incarnation: u64, notice: Notice, attempts: u32) {
         let Some(agent) = self.nodes[node].agent.as_ref().filter(|agent| agent.incarnation == incarnation) else { return };
         let leader = if agent.coordinator.is_some() { Some(node) } else { self.nodes[node].leader_hint };
-        let heard = Rc::new(Cell::new(false));
+        let delivered = Rc::new(Cell::new(false));
         if let Some(leader) = leader {
-            let (heard, notice) = (Rc::clone(&heard), notice.clone());
+            let (delivered, notice) = (Rc::clone(&delivered), notice.clone());
             self.send(node, leader, move |world| {
                 let Some(agent) = &world.nodes[leader].agent else { return };
                 let Some((term, _)) = &agent.coordinator else { return };
-                heard.set(true);
+                delivered.set(true);
                 let (term, incarnation) = (*term, agent.incarnation);
-                world.coordinator_in(leader, incarnation, term, coordinator::Input::Notice(notice.clone()));
+                world.step_coordinator(leader, incarnation, term, coordinator::Input::Notice(notice.clone()));
             });
         }
         if attempts > 1 {
             self.after(50 * MS, move |world| {
-                if !heard.get() {
-                    world.notice(node, incarnation, notice, attempts - 1);
+                if !delivered.get() {
+                    world.send_notice(node, incarnation, notice, attempts - 1);
                 }
             });
         }
     }
 
-    /// An order arrives at a member.
-    pub(super) fn take_order(&mut self, node: usize, to: AnswerTo, mut order: Order) {
-        let ignore = self.is_off(Control::BallotIgnored);
+    pub(super) fn receive_order(&mut self, node: usize, to: ReplyTo, mut order: Order) {
+        let ignores_ballot = self.has_control(Control::BallotIgnored);
         let Some(agent) = &mut self.nodes[node].agent else { return };
         let newest = agent.member.record().ballot;
-        if ignore
+        if ignores_ballot
             && let Order::Freeze { ballot, .. } | Order::Follow { ballot, .. } | Order::Promote { ballot, .. } = &mut order
             && *ballot < newest
         {
@@ -171,60 +167,60 @@ impl World {
         }
         agent.next_token += 1;
         let (token, incarnation) = (agent.next_token, agent.incarnation);
-        agent.answers.insert(token, to);
-        self.member_in(node, incarnation, member::Input::Order { token, order });
+        agent.pending_orders.insert(token, to);
+        self.step_member(node, incarnation, member::Input::Order { token, order });
     }
 
-    fn answer(&mut self, node: usize, token: u64, answer: Answer) {
+    fn send_order_reply(&mut self, node: usize, token: u64, answer: Answer) {
         let Some(agent) = &mut self.nodes[node].agent else { return };
-        let Some(to) = agent.answers.remove(&token) else { return };
-        let me = id_of(node);
+        let Some(to) = agent.pending_orders.remove(&token) else { return };
+        let member = id_of(node);
         match &answer {
             Answer::Frozen(frozen) => {
-                self.checks.promises.answered(me, frozen.ballot, frozen.epoch);
-                self.nodes[node].stale_answer = Some((**frozen).clone());
+                self.checks.freezes.on_freeze(member, frozen.ballot, frozen.epoch);
+                self.nodes[node].stale_reply = Some((**frozen).clone());
             }
-            Answer::Vacated { epoch, .. } => self.checks.vacated.said(me, *epoch),
-            Answer::Accepted if to.lifts => {
-                let verdict = self.checks.promises.ordered(me, to.ballot);
-                self.checks.judge("promise_kept", verdict);
+            Answer::Vacated { epoch, .. } => self.checks.vacated.on_vacate(member, *epoch),
+            Answer::Accepted if to.unfreezes => {
+                let verdict = self.checks.freezes.on_order(member, to.ballot);
+                self.checks.record("promise_kept", verdict);
             }
             _ => {}
         }
         self.log(node, "answer", || format!("{answer:?}"));
         self.send(node, to.node, move |world| {
-            let input = coordinator::Input::Answered { from: me, ballot: to.ballot, answer: Some(answer.clone()) };
-            world.coordinator_in(to.node, to.incarnation, to.term, input);
+            let input = coordinator::Input::Answered { from: member, ballot: to.ballot, answer: Some(answer.clone()) };
+            world.step_coordinator(to.node, to.incarnation, to.term, input);
         });
     }
 
-    /// A member's proposal travels to the leader, its outcome travels back.
+    /// Forwards a member's proposal to the leader, and sends the outcome back.
     fn propose(&mut self, node: usize, incarnation: u64, id: u64, command: Command) {
         if let Command::SetSync(change) = &command
             && change.mode == SyncMode::Degraded
-            && self.is_off(Control::ReleaseBeforeCommit)
+            && self.has_control(Control::ReleaseBeforeCommit)
         {
-            self.set_rule(node, 0);
+            self.set_required_acks(node, 0);
         }
         self.log(node, "propose", || command.to_string());
-        let told = Rc::new(Cell::new(false));
+        let replied = Rc::new(Cell::new(false));
         if let Some(leader) = self.nodes[node].leader_hint {
-            let told = Rc::clone(&told);
+            let replied = Rc::clone(&replied);
             self.send(node, leader, move |world| {
-                let Some(term) = world.nodes[leader].agent.as_ref().and_then(|agent| agent.leading) else { return };
-                let told = Rc::clone(&told);
-                let tell = move |world: &mut World, applied: Applied| {
+                let Some(term) = world.nodes[leader].agent.as_ref().and_then(|agent| agent.leader_term) else { return };
+                let replied = Rc::clone(&replied);
+                let reply = move |world: &mut World, applied: Applied| {
                     world.send(leader, node, move |world| {
-                        told.set(true);
-                        world.member_in(node, incarnation, Input::Proposed { id, applied: Some(applied.clone()) });
+                        replied.set(true);
+                        world.step_member(node, incarnation, Input::Proposed { id, applied: Some(applied.clone()) });
                     });
                 };
-                world.raft_propose(leader, term, command.clone(), Some(Box::new(tell)));
+                world.raft_propose(leader, term, command.clone(), Some(Box::new(reply)));
             });
         }
-        self.after(PROPOSE, move |world| {
-            if !told.get() {
-                world.member_in(node, incarnation, Input::Proposed { id, applied: None });
+        self.after(PROPOSE_TIMEOUT, move |world| {
+            if !replied.get() {
+                world.step_member(node, incarnation, Input::Proposed { id, applied: None });
             }
         });
     }

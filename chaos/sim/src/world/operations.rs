@@ -1,6 +1,6 @@
-//! Operations on the fake server: each takes its time, may find the server gone, and may take effect after its agent has died.
+//! Operations on the fake server. Each takes time, may find the server gone, and may take effect after its agent has died.
 
-use regent_core::member::{Aid, Input, Op, OpOutcome, SyncOp};
+use regent_core::member::{Input, Op, OpOutcome, StartupAid, SyncOp};
 use regent_core::{EngineKind, Epoch, MemberId, Position};
 
 use super::{World, id_of, node_of};
@@ -8,32 +8,28 @@ use crate::clock::{MS, Micros};
 use crate::control::Control;
 use crate::server::Receiver;
 
-/// Freeze, follow, admit: longest.
-const SHORT: Micros = 3000 * MS;
-/// Nobody knows what became of it.
+/// The timeout of short operations such as freeze, follow and admit.
+const OP_TIMEOUT: Micros = 3000 * MS;
+/// The error of an operation whose outcome is unknown.
 const NO_ANSWER: &str = "the server does not answer";
-/// Between two looks at something that is waited for.
-const LOOK_AGAIN: Micros = 20 * MS;
+const POLL_INTERVAL: Micros = 20 * MS;
 
-/// Between two looks at a server that lets nobody in.
-const ASSIST_AGAIN: Micros = 300 * MS;
+/// The poll interval for a recovering server that refuses connections.
+const RECOVERY_POLL_INTERVAL: Micros = 300 * MS;
 
-/// Between the names of a server's data directories.
-pub(super) const COPIED: u32 = 0x100;
+/// Added to a server's GTID origin for each new data directory.
+pub(super) const ORIGIN_STEP: u32 = 0x100;
 
-/// A running operation.
 #[derive(Clone, Debug)]
-struct Running {
+struct RunningOp {
     node: usize,
     incarnation: u64,
     id: u64,
     pid: u64,
-    ends_heard: u64,
+    exit_count: u64,
     epoch: Epoch,
-    until: Micros,
+    deadline: Micros,
 }
-
-// === impl World ===
 
 impl World {
     pub(super) fn run_op(&mut self, node: usize, incarnation: u64, id: u64, op: Op) {
@@ -41,10 +37,10 @@ impl World {
         let pid = self.nodes[node].server.process.as_ref().map_or(0, |process| process.pid);
         let Some(agent) = &mut self.nodes[node].agent else { return };
         agent.generation += 1;
-        let epoch = agent.member.live_epoch().unwrap_or_default();
-        let ends_heard = agent.ends_heard;
-        let running = Running { node, incarnation, id, pid, ends_heard, epoch, until: self.now + SHORT };
-        let slow = self.nodes[node].disk_slow;
+        let epoch = agent.member.writable_epoch().unwrap_or_default();
+        let exit_count = agent.exit_count;
+        let running = RunningOp { node, incarnation, id, pid, exit_count, epoch, deadline: self.now + OP_TIMEOUT };
+        let slowdown = self.nodes[node].disk_slowdown;
         let (low, high) = match &op {
             Op::Initialise => (100, 400),
             Op::Start => (50, 300),
@@ -53,62 +49,62 @@ impl World {
             Op::Promote { .. } | Op::Stop => (5, 60),
             _ => (1, 25),
         };
-        let took = self.random.within(low * MS, high * MS) * slow.min(4);
+        let delay = self.random.within(low * MS, high * MS) * slowdown.min(4);
         if let Op::Reclone { .. } = &op {
-            let verdict = self.checks.promises.changes(id_of(node), "discards what it has");
-            self.checks.judge("promise_kept", verdict);
-            self.coverage.note("reclones");
+            let verdict = self.checks.freezes.on_data_change(id_of(node), "discards what it has");
+            self.checks.record("promise_kept", verdict);
+            self.coverage.hit("reclones");
             self.stop_process(node);
         }
-        self.after(took, move |world| world.perform(running, op));
+        self.after(delay, move |world| world.perform(running, op));
     }
 
-    fn perform(&mut self, running: Running, op: Op) {
+    fn perform(&mut self, running: RunningOp, op: Op) {
         let node = running.node;
         if self.nodes[node].supervisor.is_none() {
-            self.failed(&running, "the supervisor is gone", false);
+            self.fail_op(&running, "the supervisor is gone", false);
             return;
         }
         match op {
             Op::Initialise => {
                 self.nodes[node].server.data.initialised = true;
-                self.done(&running, OpOutcome::Done);
+                self.finish_op(&running, OpOutcome::Done);
             }
             Op::Start => {
                 if self.nodes[node].server.process.is_some() {
-                    self.failed(&running, "it runs", false);
+                    self.fail_op(&running, "it runs", false);
                     return;
                 }
                 self.start_process(node);
                 let pid = self.nodes[node].server.process.as_ref().map_or(0, |process| process.pid);
-                self.open_server(Running { pid, ..running });
+                self.await_startup(RunningOp { pid, ..running });
             }
             Op::EndRecovery => {
                 self.stop_process(node);
-                self.nodes[node].server.data.closed = false;
-                self.coverage.note("recoveries ended alone");
-                self.done(&running, OpOutcome::Done);
+                self.nodes[node].server.data.needs_recovery = false;
+                self.coverage.hit("recoveries ended alone");
+                self.finish_op(&running, OpOutcome::Done);
             }
             Op::Reclone { donor, .. } => self.reclone(&running, node_of(donor)),
             Op::TakeIn { now, life, new } => {
-                let outcome = self.take_in(node, (now, life), new);
-                self.done(&running, outcome);
+                let outcome = self.swap_data(node, (now, life), new);
+                self.finish_op(&running, outcome);
             }
-            _ => self.perform_on_running(running, op),
+            _ => self.perform_on_server(running, op),
         }
     }
 
-    fn perform_on_running(&mut self, running: Running, op: Op) {
+    fn perform_on_server(&mut self, running: RunningOp, op: Op) {
         let node = running.node;
         if self.nodes[node].server.process.as_ref().is_none_or(|process| process.pid != running.pid) {
-            self.failed(&running, "the server has ended", false);
+            self.fail_op(&running, "the server has ended", false);
             return;
         }
-        if !self.nodes[node].server.answers(self.now) {
-            if self.now > running.until {
-                self.failed(&running, NO_ANSWER, false);
+        if !self.nodes[node].server.responds(self.now) {
+            if self.now > running.deadline {
+                self.fail_op(&running, NO_ANSWER, false);
             } else {
-                self.after(LOOK_AGAIN, move |world| world.perform_on_running(running, op));
+                self.after(POLL_INTERVAL, move |world| world.perform_on_server(running, op));
             }
             return;
         }
@@ -118,190 +114,190 @@ impl World {
                 self.follow(running, primary, (acknowledges, unsynced), primary_holds);
             }
             Op::PauseReceiver => {
-                self.coverage.note("paused receivers");
+                self.coverage.hit("paused receivers");
                 self.stop_receiving(node);
-                self.done(&running, OpOutcome::Done);
+                self.finish_op(&running, OpOutcome::Done);
             }
             Op::Promote { required_acks, .. } => self.promote(&running, required_acks),
             Op::Demote => self.demote(running),
             Op::SoftFence => {
-                self.close(node);
-                self.done(&running, OpOutcome::Done);
+                self.block_writes(node);
+                self.finish_op(&running, OpOutcome::Done);
             }
             Op::Stop => {
-                // All is applied first.
+                // A clean stop applies everything first.
                 self.nodes[node].server.data.synced = self.nodes[node].server.data.history.len();
-                let held = self.held(node);
+                let outcome = self.report_position(node);
                 self.stop_process(node);
-                self.done(&running, held);
+                self.finish_op(&running, outcome);
             }
             Op::Admit => {
                 if let Some(process) = &mut self.nodes[node].server.process {
-                    process.open = true;
+                    process.admits_clients = true;
                 }
-                self.done(&running, OpOutcome::Done);
+                self.finish_op(&running, OpOutcome::Done);
             }
             Op::PrepareStop | Op::Initialise | Op::Start | Op::EndRecovery | Op::Reclone { .. } | Op::TakeIn { .. } => {
-                self.done(&running, OpOutcome::Done)
+                self.finish_op(&running, OpOutcome::Done)
             }
         }
     }
 
-    /// A server that was started lets its agent in; one that needs more than it holds is given the aid that its member allows.
-    fn open_server(&mut self, running: Running) {
+    /// Waits until a started server accepts connections. If it needs recovery, its member decides how that may proceed.
+    fn await_startup(&mut self, running: RunningOp) {
         let node = running.node;
         if self.nodes[node].server.process.as_ref().is_none_or(|process| process.pid != running.pid) {
-            self.failed(&running, "the server has ended", false);
+            self.fail_op(&running, "the server has ended", false);
             return;
         }
-        if !self.nodes[node].server.data.closed {
-            let held = self.held(node);
-            self.done(&running, held);
+        if !self.nodes[node].server.data.needs_recovery {
+            let outcome = self.report_position(node);
+            self.finish_op(&running, outcome);
             return;
         }
         let agent = self.nodes[node].agent.as_ref().filter(|agent| agent.incarnation == running.incarnation);
         let Some(agent) = agent else { return };
-        if agent.ends_heard != running.ends_heard {
-            self.failed(&running, "the server has ended", false);
+        if agent.exit_count != running.exit_count {
+            self.fail_op(&running, "the server has ended", false);
             return;
         }
-        let aid = agent.member.aid();
+        let aid = agent.member.startup_aid();
         match aid {
-            Aid::EndRecovery => {
-                self.done(&running, OpOutcome::Waits);
+            StartupAid::EndRecovery => {
+                self.finish_op(&running, OpOutcome::Waits);
                 return;
             }
-            Aid::Find(primary) if self.serves(node, node_of(primary)) => {
-                self.member_in(node, running.incarnation, Input::Serves(primary));
+            StartupAid::Find(primary) if self.reaches_primary(node, node_of(primary)) => {
+                self.step_member(node, running.incarnation, Input::Serves(primary));
             }
-            Aid::Receive(primary) if self.serves(node, node_of(primary)) => {
+            StartupAid::Receive(primary) if self.reaches_primary(node, node_of(primary)) => {
                 let source = self.nodes[node_of(primary)].server.data.clone();
                 if !source.position.contains(&self.nodes[node].server.data.position) {
-                    self.failed(&running, "histories", true);
+                    self.fail_op(&running, "histories", true);
                     return;
                 }
                 source.history.into_iter().for_each(|write| self.nodes[node].server.append(write));
                 self.nodes[node].server.data.synced = self.nodes[node].server.data.history.len();
-                self.nodes[node].server.data.closed = false;
-                self.coverage.note("starts that received");
+                self.nodes[node].server.data.needs_recovery = false;
+                self.coverage.hit("starts that received");
             }
             _ => {}
         }
-        self.after(ASSIST_AGAIN, move |world| world.open_server(running));
+        self.after(RECOVERY_POLL_INTERVAL, move |world| world.await_startup(running));
     }
 
-    fn serves(&self, node: usize, primary: usize) -> bool {
+    fn reaches_primary(&self, node: usize, primary: usize) -> bool {
         let server = &self.nodes[primary].server;
         let writable = server.process.as_ref().is_some_and(|process| process.writable.is_some());
-        writable && server.answers(self.now) && self.network.connects(node, primary)
+        writable && server.responds(self.now) && self.network.connects(node, primary)
     }
 
-    fn freeze(&mut self, running: Running, reach: Option<Position>) {
+    fn freeze(&mut self, running: RunningOp, target: Option<Position>) {
         let node = running.node;
-        let lacks = reach.as_ref().is_some_and(|reach| !self.nodes[node].server.data.position.contains(reach));
-        let streams = self.nodes[node].server.process.as_ref().is_some_and(|process| process.receiver.is_some());
-        if lacks && streams && self.now < running.until {
-            self.after(LOOK_AGAIN, move |world| world.freeze(running, reach));
+        let is_behind = target.as_ref().is_some_and(|target| !self.nodes[node].server.data.position.contains(target));
+        let is_streaming = self.nodes[node].server.process.as_ref().is_some_and(|process| process.receiver.is_some());
+        if is_behind && is_streaming && self.now < running.deadline {
+            self.after(POLL_INTERVAL, move |world| world.freeze(running, target));
             return;
         }
         if self.nodes[node].server.process.as_ref().is_none_or(|process| process.pid != running.pid) {
-            self.failed(&running, "the server has ended", false);
+            self.fail_op(&running, "the server has ended", false);
             return;
         }
-        if self.is_off(Control::PositionBeforeStop) {
+        if self.has_control(Control::PositionBeforeStop) {
             self.after(80 * MS, move |world| world.stop_receiving(node));
         } else {
             self.stop_receiving(node);
         }
-        let held = self.held(node);
-        self.done(&running, held);
+        let outcome = self.report_position(node);
+        self.finish_op(&running, outcome);
     }
 
-    fn held(&self, node: usize) -> OpOutcome {
+    fn report_position(&self, node: usize) -> OpOutcome {
         let server = &self.nodes[node].server;
         let (position, origin) = (server.data.position.clone(), server.origin_text());
         OpOutcome::Held { position, origin, system_id: String::new(), unfit: None }
     }
 
-    /// Histories are compared first: with what the coordinator knew of the primary, then with the primary itself.
-    fn follow(&mut self, running: Running, primary: MemberId, (acknowledges, unsynced): (bool, bool), holds: Option<Position>) {
+    /// First checks for divergence: against the primary's position as the coordinator knew it, then against the primary itself.
+    fn follow(&mut self, running: RunningOp, primary: MemberId, (acknowledges, unsynced): (bool, bool), known: Option<Position>) {
         let (node, upstream) = (running.node, node_of(primary));
         if self.nodes[node].server.process.as_ref().is_none_or(|process| process.pid != running.pid) {
-            self.failed(&running, "the server has ended", false);
+            self.fail_op(&running, "the server has ended", false);
             return;
         }
-        if let Some(holds) = holds {
-            let mine = &self.nodes[node].server.data.position;
-            let tells = self.serves(node, upstream);
-            let compatible = holds.contains(mine) || (tells && self.nodes[upstream].server.data.position.contains(mine));
+        if let Some(known) = known {
+            let local = &self.nodes[node].server.data.position;
+            let reachable = self.reaches_primary(node, upstream);
+            let compatible = known.contains(local) || (reachable && self.nodes[upstream].server.data.position.contains(local));
             if !compatible {
-                // It is the agent who compares.
-                let lives = self.nodes[node].agent.as_ref().is_some_and(|agent| agent.incarnation == running.incarnation);
-                if self.now < running.until && lives {
-                    let again = move |world: &mut World| world.follow(running, primary, (acknowledges, unsynced), Some(holds));
-                    self.after(100 * MS, again);
+                // The agent does the comparison, so retries end when it dies.
+                let agent_alive = self.nodes[node].agent.as_ref().is_some_and(|agent| agent.incarnation == running.incarnation);
+                if self.now < running.deadline && agent_alive {
+                    let retry = move |world: &mut World| world.follow(running, primary, (acknowledges, unsynced), Some(known));
+                    self.after(100 * MS, retry);
                 } else {
-                    self.failed(&running, "histories", tells);
+                    self.fail_op(&running, "histories", reachable);
                 }
                 return;
             }
         }
-        let acknowledges = acknowledges || self.is_off(Control::AcknowledgesOutsideTheSet);
+        let acknowledges = acknowledges || self.has_control(Control::AcknowledgesOutsideTheSet);
         self.stop_receiving(node);
         self.nodes[node].server.data.upstream = Some(upstream);
         if let Some(process) = &mut self.nodes[node].server.process {
-            process.receiver = Some(Receiver { upstream, acknowledges, unsynced, connection: None, heard: self.now });
+            process.receiver = Some(Receiver { upstream, acknowledges, unsynced, connection: None, heard_at: self.now });
         }
         let delay = self.random.within(MS, 10 * MS);
         self.after(delay, move |world| world.attach(node));
-        self.done(&running, OpOutcome::Done);
+        self.finish_op(&running, OpOutcome::Done);
     }
 
-    fn promote(&mut self, running: &Running, required_acks: u32) {
+    fn promote(&mut self, running: &RunningOp, required_acks: u32) {
         let (node, pid) = (running.node, running.pid);
         self.stop_receiving(node);
         self.nodes[node].server.data.upstream = None;
         self.nodes[node].server.data.synced = self.nodes[node].server.data.history.len();
-        if self.is_off(Control::OpensBeforeTheWait) {
+        if self.has_control(Control::OpensBeforeTheWait) {
             self.after(60 * MS, move |world| {
                 if let Some(process) = world.nodes[node].server.process.as_mut().filter(|process| process.pid == pid) {
-                    process.rule = required_acks;
+                    process.required_acks = required_acks;
                 }
             });
         } else if let Some(process) = &mut self.nodes[node].server.process {
-            process.rule = required_acks;
+            process.required_acks = required_acks;
         }
-        self.open(node, running.epoch);
-        self.done(running, OpOutcome::Done);
+        self.allow_writes(node, running.epoch);
+        self.finish_op(running, OpOutcome::Done);
     }
 
-    /// Stops new writes, lets the waiting ones end, tells the final position.
-    fn demote(&mut self, running: Running) {
+    /// Blocks new writes, lets waiting commits finish, and reports the final position.
+    fn demote(&mut self, running: RunningOp) {
         let node = running.node;
         let Some(process) = self.nodes[node].server.process.as_mut().filter(|process| process.pid == running.pid) else {
-            self.failed(&running, "the server has ended", false);
+            self.fail_op(&running, "the server has ended", false);
             return;
         };
         if process.writable.is_some() && self.random.chance(5) {
             let outcome = OpOutcome::Failed { reason: "not now".to_owned(), refused: true, diverged: false, unknown: false };
-            self.done(&running, outcome);
+            self.finish_op(&running, outcome);
             return;
         }
         process.writable = None;
         if process.waiting.is_empty() {
             let position = Some(self.nodes[node].server.data.position.clone());
-            self.done(&running, OpOutcome::Final { position, stopped: false });
-        } else if self.now < running.until {
-            self.after(LOOK_AGAIN, move |world| world.demote(running));
+            self.finish_op(&running, OpOutcome::Final { position, stopped: false });
+        } else if self.now < running.deadline {
+            self.after(POLL_INTERVAL, move |world| world.demote(running));
         } else {
-            self.failed(&running, "commits wait", false);
+            self.fail_op(&running, "commits wait", false);
         }
     }
 
-    fn reclone(&mut self, running: &Running, donor: usize) {
+    fn reclone(&mut self, running: &RunningOp, donor: usize) {
         let node = running.node;
-        if !self.serves(node, donor) || self.nodes[node].server.process.is_some() {
-            self.failed(running, "the donor does not give", false);
+        if !self.reaches_primary(node, donor) || self.nodes[node].server.process.is_some() {
+            self.fail_op(running, "the donor does not give", false);
             return;
         }
         let mut copy = self.nodes[donor].server.data.clone();
@@ -310,26 +306,26 @@ impl World {
         let server = &mut self.nodes[node].server;
         server.data = copy;
         if server.engine == EngineKind::Mysql {
-            // The donor's name is not copied, and its own lay in the old directory: no number of a transaction comes twice.
-            server.origin += COPIED;
+            // A clone gets a new server UUID, neither the donor's nor its old one, so no GTID is reused.
+            server.origin += ORIGIN_STEP;
         }
-        self.done(running, OpOutcome::Done);
+        self.finish_op(running, OpOutcome::Done);
     }
 
-    fn failed(&mut self, running: &Running, reason: &str, diverged: bool) {
+    fn fail_op(&mut self, running: &RunningOp, reason: &str, diverged: bool) {
         let unknown = reason == NO_ANSWER;
         let outcome = OpOutcome::Failed { reason: reason.to_owned(), refused: false, diverged, unknown };
-        self.done(running, outcome);
+        self.finish_op(running, outcome);
     }
 
-    fn done(&mut self, running: &Running, outcome: OpOutcome) {
-        let Running { node, incarnation, id, .. } = *running;
+    fn finish_op(&mut self, running: &RunningOp, outcome: OpOutcome) {
+        let RunningOp { node, incarnation, id, .. } = *running;
         let delay = self.random.within(100, 4 * MS);
         self.after(delay, move |world| {
             if let Some(agent) = world.nodes[node].agent.as_mut().filter(|agent| agent.incarnation == incarnation) {
                 agent.generation += 1;
             }
-            world.member_in(node, incarnation, Input::OpDone { id, outcome });
+            world.step_member(node, incarnation, Input::OpDone { id, outcome });
             world.probe_status(node, incarnation);
         });
     }
@@ -337,64 +333,64 @@ impl World {
     pub(super) fn run_sync_op(&mut self, node: usize, incarnation: u64, id: u64, op: SyncOp) {
         self.log(node, "sync", || format!("{op:?}"));
         let pid = self.nodes[node].server.process.as_ref().map_or(0, |process| process.pid);
-        let until = self.now + 1000 * MS;
-        let running = Running { node, incarnation, id, pid, ends_heard: 0, epoch: Epoch(0), until };
-        let took = self.random.within(MS, 25 * MS);
-        self.after(took, move |world| world.perform_sync(running, op, None));
+        let deadline = self.now + 1000 * MS;
+        let running = RunningOp { node, incarnation, id, pid, exit_count: 0, epoch: Epoch(0), deadline };
+        let delay = self.random.within(MS, 25 * MS);
+        self.after(delay, move |world| world.perform_sync(running, op, None));
     }
 
-    fn perform_sync(&mut self, running: Running, op: SyncOp, marker: Option<u32>) {
+    fn perform_sync(&mut self, running: RunningOp, op: SyncOp, marker: Option<u32>) {
         let node = running.node;
         let alive = self.nodes[node].server.process.as_ref().is_some_and(|process| process.pid == running.pid);
-        if !alive || self.now > running.until {
-            self.sync_done(&running, Err("no answer".to_owned()));
+        if !alive || self.now > running.deadline {
+            self.finish_sync_op(&running, Err("no answer".to_owned()));
             return;
         }
-        if !self.nodes[node].server.answers(self.now) {
-            self.after(LOOK_AGAIN, move |world| world.perform_sync(running, op, marker));
+        if !self.nodes[node].server.responds(self.now) {
+            self.after(POLL_INTERVAL, move |world| world.perform_sync(running, op, marker));
             return;
         }
         match op {
             SyncOp::SetRule { required_acks } => {
-                self.set_rule(node, required_acks);
-                self.sync_done(&running, Ok(None));
+                self.set_required_acks(node, required_acks);
+                self.finish_sync_op(&running, Ok(None));
             }
-            SyncOp::Confirm => self.confirm_rule(running, marker),
+            SyncOp::Confirm => self.confirm_sync(running, marker),
             SyncOp::Exclude(member) => {
-                if !self.is_off(Control::ExcludeDoesNothing) {
+                if !self.has_control(Control::ExcludeDoesNothing) {
                     self.exclude(node, node_of(member));
                 }
-                self.sync_done(&running, Ok(None));
+                self.finish_sync_op(&running, Ok(None));
             }
             SyncOp::Include(member) => {
                 self.nodes[node].server.data.locked.remove(&node_of(member));
-                self.sync_done(&running, Ok(None));
+                self.finish_sync_op(&running, Ok(None));
             }
         }
     }
 
-    /// A marker is written; once it is acknowledged under the rule, the position is the floor.
-    fn confirm_rule(&mut self, running: Running, marker: Option<u32>) {
+    /// Writes a marker. Once replicas have acknowledged it, the server's position is the new minimum promotion position.
+    fn confirm_sync(&mut self, running: RunningOp, marker: Option<u32>) {
         let node = running.node;
-        if self.is_off(Control::ProofSkipped) {
-            let floor = self.nodes[node].agent.as_ref().and_then(|agent| agent.member.state().sync.floor.clone());
-            self.sync_done(&running, Ok(floor));
+        if self.has_control(Control::ProofSkipped) {
+            let min_position = self.nodes[node].agent.as_ref().and_then(|agent| agent.member.state().sync.floor.clone());
+            self.finish_sync_op(&running, Ok(min_position));
             return;
         }
         let marker = marker.unwrap_or_else(|| self.write(node, false));
-        let waits =
+        let is_waiting =
             self.nodes[node].server.process.as_ref().is_some_and(|process| process.waiting.iter().any(|w| w.id == marker));
-        if waits {
-            self.after(LOOK_AGAIN, move |world| world.perform_sync(running, SyncOp::Confirm, Some(marker)));
+        if is_waiting {
+            self.after(POLL_INTERVAL, move |world| world.perform_sync(running, SyncOp::Confirm, Some(marker)));
         } else {
-            let floor = self.nodes[node].server.data.position.clone();
-            self.sync_done(&running, Ok(Some(floor)));
+            let min_position = self.nodes[node].server.data.position.clone();
+            self.finish_sync_op(&running, Ok(Some(min_position)));
         }
     }
 
-    fn sync_done(&mut self, running: &Running, outcome: Result<Option<Position>, String>) {
-        let Running { node, incarnation, id, .. } = *running;
+    fn finish_sync_op(&mut self, running: &RunningOp, outcome: Result<Option<Position>, String>) {
+        let RunningOp { node, incarnation, id, .. } = *running;
         let delay = self.random.within(100, 3 * MS);
-        self.after(delay, move |world| world.member_in(node, incarnation, Input::SyncOpDone { id, outcome }));
+        self.after(delay, move |world| world.step_member(node, incarnation, Input::SyncOpDone { id, outcome }));
     }
 }

@@ -9,10 +9,8 @@ use regent_core::{coordinator, pace};
 use super::World;
 use crate::clock::{MS, Micros};
 
-/// A probe of a hung server ends after this.
-const DEADLINE: Micros = 160 * MS;
-
-// === impl World ===
+/// The time after which a probe of a hung server fails.
+const PROBE_TIMEOUT: Micros = 160 * MS;
 
 impl World {
     pub(super) fn agent_tick(&mut self, node: usize, incarnation: u64) {
@@ -23,8 +21,8 @@ impl World {
         }
         let Some(agent) = self.nodes[node].agent.as_ref().filter(|agent| agent.incarnation == incarnation) else { return };
         let now = self.nodes[node].clock.read(self.now);
-        let pace = pace::of(&agent.member, agent.coordinator.as_ref().map(|(_, coordinator)| coordinator), now);
-        if u128::from(self.now - agent.ticked) >= pace.as_micros() {
+        let interval = pace::next_tick(&agent.member, agent.coordinator.as_ref().map(|(_, coordinator)| coordinator), now);
+        if u128::from(self.now - agent.last_tick) >= interval.as_micros() {
             self.tick(node, incarnation);
         }
         let period = self.random.within(20 * MS, 24 * MS);
@@ -34,78 +32,79 @@ impl World {
     fn tick(&mut self, node: usize, incarnation: u64) {
         let now = self.now;
         if let Some(agent) = self.nodes[node].agent.as_mut() {
-            agent.ticked = now;
+            agent.last_tick = now;
         }
-        self.member_in(node, incarnation, Input::Tick);
+        self.step_member(node, incarnation, Input::Tick);
         let Some(agent) = self.nodes[node].agent.as_ref().filter(|agent| agent.incarnation == incarnation) else { return };
         if let Some((term, _)) = &agent.coordinator {
             let (term, wall_ms) = (*term, self.now / MS);
-            self.coordinator_in(node, incarnation, term, coordinator::Input::Tick { wall_ms });
+            self.step_coordinator(node, incarnation, term, coordinator::Input::Tick { wall_ms });
         }
     }
 
     pub(super) fn probe_loop(&mut self, node: usize, incarnation: u64) {
         let Some(agent) = self.nodes[node].agent.as_ref().filter(|agent| agent.incarnation == incarnation) else { return };
-        let pace = agent.member.status_pace(self.nodes[node].clock.read(self.now));
-        let longest = Micros::try_from(pace.as_micros()).unwrap_or(Micros::MAX);
+        let interval = agent.member.poll_interval(self.nodes[node].clock.read(self.now));
+        let max_period = Micros::try_from(interval.as_micros()).unwrap_or(Micros::MAX);
         self.probe_status(node, incarnation);
-        self.probe_more(node, incarnation);
-        let period = self.random.within(longest - 50 * MS, longest);
+        self.probe_serving(node, incarnation);
+        let period = self.random.within(max_period - 50 * MS, max_period);
         self.after(period, move |world| world.probe_loop(node, incarnation));
     }
 
-    /// The kept connection: what the server is now, told a moment later, void if an operation ran meanwhile.
+    /// Reads the status over the persistent connection. The result is delayed, and dropped if an operation ran meanwhile.
     pub(super) fn probe_status(&mut self, node: usize, incarnation: u64) {
         let Some(agent) = self.nodes[node].agent.as_ref().filter(|agent| agent.incarnation == incarnation) else { return };
         if !agent.member.wants_probes() {
             return;
         }
         let generation = agent.generation;
-        let (input, delay) = if self.nodes[node].server.answers(self.now) {
-            (Input::Status(Box::new(self.facts(node))), self.random.within(200, 4 * MS))
+        let (input, delay) = if self.nodes[node].server.responds(self.now) {
+            (Input::Status(Box::new(self.server_status(node))), self.random.within(200, 4 * MS))
         } else {
             (
                 Input::Probed {
                     kind: ProbeKind::Kept,
-                    took: Duration::from_micros(DEADLINE),
+                    took: Duration::from_micros(PROBE_TIMEOUT),
                     error: Some("no answer".to_owned()),
                 },
-                DEADLINE,
+                PROBE_TIMEOUT,
             )
         };
-        self.after(delay, move |world| world.tell_probe(node, incarnation, generation, input));
+        self.after(delay, move |world| world.deliver_probe(node, incarnation, generation, input));
     }
 
-    fn probe_more(&mut self, node: usize, incarnation: u64) {
+    /// The additional probes of a primary: connect, write, and list the attached replicas.
+    fn probe_serving(&mut self, node: usize, incarnation: u64) {
         let Some(agent) = self.nodes[node].agent.as_ref().filter(|agent| agent.incarnation == incarnation) else { return };
         if !agent.member.is_serving() {
             return;
         }
         let generation = agent.generation;
-        let answers = self.nodes[node].server.answers(self.now);
-        let (error, delay) = if answers { (None, 2 * MS) } else { (Some("no answer".to_owned()), DEADLINE) };
+        let responds = self.nodes[node].server.responds(self.now);
+        let (error, delay) = if responds { (None, 2 * MS) } else { (Some("no answer".to_owned()), PROBE_TIMEOUT) };
         for kind in [ProbeKind::Connect, ProbeKind::Write] {
             let input = Input::Probed { kind, took: Duration::from_micros(delay), error: error.clone() };
-            self.after(delay, move |world| world.tell_probe(node, incarnation, generation, input));
+            self.after(delay, move |world| world.deliver_probe(node, incarnation, generation, input));
         }
-        if answers {
+        if responds {
             let attached = self.nodes[node].server.attached();
-            self.after(delay, move |world| world.tell_probe(node, incarnation, generation, Input::Attached(attached)));
+            self.after(delay, move |world| world.deliver_probe(node, incarnation, generation, Input::Attached(attached)));
         }
     }
 
-    fn tell_probe(&mut self, node: usize, incarnation: u64, generation: u64, input: Input) {
+    fn deliver_probe(&mut self, node: usize, incarnation: u64, generation: u64, input: Input) {
         let current = self.nodes[node].agent.as_ref().filter(|agent| agent.incarnation == incarnation);
         if current.is_some_and(|agent| agent.generation == generation) {
-            self.member_in(node, incarnation, input);
+            self.step_member(node, incarnation, input);
         }
     }
 
-    fn facts(&self, node: usize) -> ServerFacts {
+    fn server_status(&self, node: usize) -> ServerFacts {
         let server = &self.nodes[node].server;
         let process = server.process.as_ref();
         let receiver = process.and_then(|process| process.receiver);
-        let silent = |heard: Micros| self.now.saturating_sub(heard) / MS;
+        let ms_since = |time: Micros| self.now.saturating_sub(time) / MS;
         ServerFacts {
             writable: process.is_some_and(|process| process.writable.is_some()),
             position: server.data.position.clone(),
@@ -114,18 +113,18 @@ impl World {
             version: String::new(),
             receiver: receiver.map(|receiver| Receiver {
                 connected: receiver.connection.is_some(),
-                silent_ms: silent(receiver.heard),
+                silent_ms: ms_since(receiver.heard_at),
                 receives: false,
             }),
             acknowledges: receiver.is_some_and(|receiver| receiver.acknowledges && receiver.connection.is_some()),
             diverged: false,
             error: String::new(),
-            // What is applied is on disk.
+            // Applied writes are on disk, so unsynced writes mean lag.
             lag_ms: if server.data.synced < server.data.history.len() { 1000 } else { 0 },
             unapplied: None,
             unapplied_bytes: None,
             waits_at: process.filter(|process| !process.waiting.is_empty()).map(|_| server.data.position.to_string()),
-            open: process.is_some_and(|process| process.open),
+            open: process.is_some_and(|process| process.admits_clients),
             outdated: false,
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use regent_core::quorum_loss;
-use regent_core::state::{Command, LEFT_OUT, Phase};
+use regent_core::state::{Command, Phase, QUORUM_LOSS_GAP};
 
 use super::{World, id_of};
 use crate::clock::MS;
@@ -22,45 +22,46 @@ impl World {
             }
             let others: Vec<usize> = (0..world.nodes.len()).filter(|other| *other != node).collect();
             let reachable = |other: &&usize| world.nodes[**other].agent.is_some() && world.network.connects(node, **other);
-            // The operator asks too early, and stops the others only when the request is refused. Stopping unreachable ones is their duty.
+            // The operator requests recovery too early, and stops reachable members only if it is refused. Unreachable members
+            // are always stopped, as the procedure requires.
             let reachable: Vec<usize> = others.iter().filter(reachable).copied().collect();
             let is_refused = quorum_loss::check_unreachable(reachable.iter().copied().map(id_of)).is_err()
-                && !world.is_off(Control::ReachableMembersIgnored);
+                && !world.has_control(Control::ReachableMembersIgnored);
             for other in others {
                 world.crash_agent(other);
                 if is_refused || !reachable.contains(&other) {
                     world.crash_supervisor(other);
                 }
             }
-            world.continue_alone(node);
+            world.recover_quorum(node);
         });
     }
 
-    fn continue_alone(&mut self, node: usize) {
+    fn recover_quorum(&mut self, node: usize) {
         if self.nodes[node].server.process.as_ref().is_some_and(|process| process.writable.is_some()) {
             self.stop_process(node);
         }
         self.crash_agent(node);
         self.survivor = Some(node);
-        // Its log ends where it has stopped applying, but not before the first promotion.
+        // The survivor's Raft log ends at its last applied entry, but not before the first promotion.
         let first = self.raft.states.iter().position(|state| state.primary.is_some()).unwrap_or(0);
         self.raft.states.truncate(self.nodes[node].applied.max(first) + 1);
-        self.raft.undecided.clear();
+        self.raft.pending.clear();
         self.raft.term += 1;
         let mut state = (**self.raft.newest()).clone();
         state.apply(Command::GoOnAlone { member: id_of(node) });
-        if self.is_off(Control::EpochsNotSkipped) {
-            state.epoch.0 -= LEFT_OUT;
+        if self.has_control(Control::EpochsNotSkipped) {
+            state.epoch.0 -= QUORUM_LOSS_GAP;
             state.primary.iter_mut().for_each(|primary| primary.epoch = state.epoch);
         }
-        self.checks.epochs.continued_from(state.epoch);
+        self.checks.epochs.reset_to(state.epoch);
         self.raft.states.push(Arc::new(state));
         // The operator accepts the loss of the writes that are not on this member's disk, and of no others.
         let (data, acked) = (&self.nodes[node].server.data, self.checks.acked.replace(Default::default()));
         self.checks
             .acked
             .replace(data.history[..data.synced].iter().map(|write| write.id).filter(|id| acked.contains(id)).collect());
-        self.coverage.note("quorums lost");
+        self.coverage.hit("quorums lost");
         self.log(node, "raft", || "continues alone".to_owned());
         self.start_agent(node);
         self.force_promotion(node);

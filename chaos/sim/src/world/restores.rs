@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use regent_core::backup::RestoreWish;
+use regent_core::backup::RestoreAction;
 use regent_core::member::OpOutcome;
 use regent_core::restore::{self, Next, Swap, Ticket};
 use regent_core::settings::Durability;
 use regent_core::{EngineKind, Epoch};
 
-use super::operations::COPIED;
+use super::operations::ORIGIN_STEP;
 use super::{World, id_of, node_of};
 use crate::clock::MS;
 use crate::control::Control;
@@ -17,19 +17,19 @@ use crate::options::Maintenance;
 use crate::server::{Data, WriteId};
 
 /// The agent stops asking for a switchover at this time.
-const GIVES_UP: u64 = 40_000 * MS;
+const SWITCHOVER_DEADLINE: u64 = 40_000 * MS;
 
-/// The operator's request, and the directories beside the data of the restoring member.
+/// The operator's request, and the extra data directories of the restoring member.
 #[derive(Default)]
 pub(super) struct Restores {
     swap: Option<Swap>,
-    /// With the start of the agent that drew it.
+    /// The swap's ticket, and the agent incarnation that created it.
     ticket: Option<(Ticket, u64)>,
     /// Requests that have not led to a swap.
     requests: u64,
     backup: Option<Data>,
     /// Replaced data directories by incarnation, each with its server's GTID origin.
-    kept: BTreeMap<u64, (Data, u32)>,
+    retained: BTreeMap<u64, (Data, u32)>,
     /// The writes that each incarnation must hold when it serves.
     expected: BTreeMap<u64, BTreeSet<WriteId>>,
 }
@@ -48,7 +48,7 @@ impl World {
 
     fn request_swap(&mut self, node: usize, undo: bool) {
         let member = id_of(node);
-        if restore::obstacle(self.raft.newest(), member, &RestoreWish::Latest).is_none() {
+        if restore::obstacle(self.raft.newest(), member, &RestoreAction::Latest).is_none() {
             let upgrade_limit_s = (self.options.maintenance == Some(Maintenance::Upgrade) && !undo).then_some(30);
             self.restores.swap = Some(Swap { member, undo, upgrade_limit_s, description: "other data".to_owned() });
             self.restores.ticket = None;
@@ -57,11 +57,11 @@ impl World {
         }
     }
 
-    /// One turn of the restoring agent, on the state that it has applied.
+    /// One step of the restoring agent, based on the replicated state that it has applied.
     fn drive_swap(&mut self) {
         let Some(swap) = self.restores.swap.clone() else { return };
         let node = node_of(swap.member);
-        let next = if self.nodes[node].is_awake(self.now) { self.next_of(&swap) } else { Next::Wait };
+        let next = if self.nodes[node].is_awake(self.now) { self.next_action(&swap) } else { Next::Wait };
         match next {
             Next::Wait => {}
             Next::Propose(command) => {
@@ -69,24 +69,26 @@ impl World {
                     self.send(node, leader, move |world| world.raft_propose(leader, world.raft.term, (*command).clone(), None));
                 }
             }
-            ended => return self.end_swap(&swap, &ended),
+            outcome => return self.end_swap(&swap, &outcome),
         }
         self.after(250 * MS, Self::drive_swap);
     }
 
-    fn next_of(&mut self, swap: &Swap) -> Next {
+    fn next_action(&mut self, swap: &Swap) -> Next {
         let node = &self.nodes[node_of(swap.member)];
-        let (state, start) = (Arc::clone(&self.raft.states[node.applied]), node.incarnation);
-        if let Some((ticket, _)) = self.restores.ticket.filter(|(_, by)| *by == start || !self.is_off(Control::TicketForgotten)) {
+        let (state, agent) = (Arc::clone(&self.raft.states[node.applied]), node.incarnation);
+        if let Some((ticket, _)) =
+            self.restores.ticket.filter(|(_, creator)| *creator == agent || !self.has_control(Control::TicketForgotten))
+        {
             return swap.advance(&state, ticket);
         }
         match (swap.become_primary(&state), swap.ticket(&state)) {
             (Next::Done, Some(ticket)) => {
-                self.restores.ticket = Some((ticket, start));
+                self.restores.ticket = Some((ticket, agent));
                 swap.advance(&state, ticket)
             }
             (Next::Done, None) => Next::Refused("nothing is kept".to_owned()),
-            _ if self.now > GIVES_UP => Next::Refused("it has not become primary".to_owned()),
+            _ if self.now > SWITCHOVER_DEADLINE => Next::Refused("it has not become primary".to_owned()),
             (next, _) => next,
         }
     }
@@ -95,7 +97,7 @@ impl World {
         let node = node_of(swap.member);
         self.log(node, "restore", || format!("{outcome:?}"));
         self.restores.swap = None;
-        self.coverage.note(match outcome {
+        self.coverage.hit(match outcome {
             Next::Done if swap.undo => "swaps rolled back",
             Next::Done => "swaps done",
             _ => "swaps cancelled",
@@ -108,31 +110,31 @@ impl World {
         }
     }
 
-    /// The supervisor's job: the data of incarnation `life` replace those of `now`, which are kept.
-    pub(super) fn take_in(&mut self, node: usize, (now, life): (u64, u64), new: bool) -> OpOutcome {
+    /// The supervisor's job: replaces the data of incarnation `current` with those of `target`, and retains the old data.
+    pub(super) fn swap_data(&mut self, node: usize, (current, target): (u64, u64), is_new: bool) -> OpOutcome {
         self.stop_process(node);
-        if self.nodes[node].server.data.life == life {
+        if self.nodes[node].server.data.incarnation == target {
             return OpOutcome::Done;
         }
-        let next = self.restores.kept.remove(&life).or_else(|| self.prepared(node, life).filter(|_| new));
+        let next = self.restores.retained.remove(&target).or_else(|| self.prepared_data(node, target).filter(|_| is_new));
         let Some((data, origin)) = next else {
             return OpOutcome::Failed { reason: "nothing to take in".to_owned(), refused: true, diverged: false, unknown: false };
         };
         let server = &mut self.nodes[node].server;
         self.restores
-            .kept
-            .insert(now, (std::mem::replace(&mut server.data, data), std::mem::replace(&mut server.origin, origin)));
-        // The worst moment: the member has not recorded the outcome, and the cluster may give up on it.
+            .retained
+            .insert(current, (std::mem::replace(&mut server.data, data), std::mem::replace(&mut server.origin, origin)));
+        // Crash at the worst moment: the member has not recorded the outcome, and the cluster may cancel the restore.
         if self.random.chance(20) {
             self.crash_agent(node);
             let delay = self.random.within(100, 4000) * MS;
             self.after(delay, move |world| world.start_agent(node));
-            self.cancel_sometimes();
+            self.maybe_cancel_restore();
         }
         OpOutcome::Done
     }
 
-    fn cancel_sometimes(&mut self) {
+    fn maybe_cancel_restore(&mut self) {
         let number = self.raft.newest().lives;
         if let Some(leader) = self.raft.leader.filter(|_| self.random.chance(50)) {
             self.raft_propose(leader, self.raft.term, regent_core::state::Command::EndRestore { number }, None);
@@ -140,23 +142,24 @@ impl World {
     }
 
     /// The restored backup, or the upgraded copy of the stopped data. Sometimes the preparation has failed.
-    fn prepared(&mut self, node: usize, life: u64) -> Option<(Data, u32)> {
+    fn prepared_data(&mut self, node: usize, incarnation: u64) -> Option<(Data, u32)> {
         let mut data = self.restores.backup.take().filter(|_| self.random.chance(90))?;
         let server = &self.nodes[node].server;
         if self.options.maintenance == Some(Maintenance::Restore) {
-            self.restores.expected.insert(life, data.held.clone());
-        } else if !self.is_off(Control::UpgradeOfAStaleCopy) {
+            self.restores.expected.insert(incarnation, data.write_ids.clone());
+        } else if !self.has_control(Control::UpgradeOfAStaleCopy) {
             data = server.data.clone();
         }
         // A restored MySQL server has a new UUID. MariaDB reuses its GTIDs.
-        let origin = server.origin + if server.engine == EngineKind::Mysql { COPIED << 8 } else { 0 };
-        Some((Data { life, upstream: None, closed: false, synced: data.history.len(), ..data }, origin))
+        let origin = server.origin + if server.engine == EngineKind::Mysql { ORIGIN_STEP << 8 } else { 0 };
+        Some((Data { incarnation, upstream: None, needs_recovery: false, synced: data.history.len(), ..data }, origin))
     }
 
-    /// After a promotion that may have begun another incarnation. An upgrade must keep every write, and a rollback must return them.
-    pub(super) fn judge_life(&mut self, before: u64, node: usize) {
-        let (life, epoch) = (self.raft.newest().life, self.raft.newest().epoch);
-        if life == before {
+    /// Checks a promotion that may have changed the data incarnation. An upgrade must keep every write, and a rollback must
+    /// restore them.
+    pub(super) fn check_incarnation(&mut self, before: u64, node: usize) {
+        let (current, epoch) = (self.raft.newest().life, self.raft.newest().epoch);
+        if current == before {
             return;
         }
         match self.restores.requests.checked_sub(1) {
@@ -164,18 +167,18 @@ impl World {
             None => self.checks.fail("one_swap_per_request", format!("nobody asked for the swap in {epoch}")),
         }
         if self.options.durability != Durability::Async {
-            let kept = self.restores.kept.get(&before).map(|(data, _)| data.held.clone()).unwrap_or_default();
-            self.checks.judge("rollback_is_complete", self.checks.acked.appointed(id_of(node), epoch, &kept));
+            let retained = self.restores.retained.get(&before).map(|(data, _)| data.write_ids.clone()).unwrap_or_default();
+            self.checks.record("rollback_is_complete", self.checks.acked.on_promotion(id_of(node), epoch, &retained));
         }
         let acked = self.checks.acked.replace(BTreeSet::new());
-        self.checks.acked.replace(self.restores.expected.get(&life).unwrap_or(&acked).clone());
+        self.checks.acked.replace(self.restores.expected.get(&current).unwrap_or(&acked).clone());
         self.restores.expected.insert(before, acked);
     }
 
-    pub(super) fn judge_served_data(&mut self, node: usize, epoch: Epoch) {
-        let (state, has) = (self.raft.newest(), self.nodes[node].server.data.life);
-        if state.epoch == epoch && state.life != has {
-            self.checks.fail("right_data", format!("{} serves incarnation {has} in place of {}", id_of(node), state.life));
+    pub(super) fn check_served_data(&mut self, node: usize, epoch: Epoch) {
+        let (state, actual) = (self.raft.newest(), self.nodes[node].server.data.incarnation);
+        if state.epoch == epoch && state.life != actual {
+            self.checks.fail("right_data", format!("{} serves incarnation {actual} in place of {}", id_of(node), state.life));
         }
     }
 }

@@ -3,16 +3,14 @@
 use super::{World, id_of};
 use crate::clock::{MS, Micros};
 use crate::control::Control;
-use crate::server::{Attached, Write};
+use crate::server::{Sender, Write};
 
-/// A connection that is silent for longer is broken.
-const BROKEN_AFTER: Micros = 1000 * MS;
-/// Something under way is tried again after this.
-const AGAIN: Micros = 30 * MS;
-/// Most writes in one batch.
-const BATCH: usize = 64;
+/// A connection that receives nothing for this long is broken.
+const STREAM_TIMEOUT: Micros = 1000 * MS;
+const RETRY_INTERVAL: Micros = 30 * MS;
+const MAX_BATCH_WRITES: usize = 64;
 
-/// A batch under way.
+/// A batch of writes in flight.
 #[derive(Clone, Debug)]
 struct Batch {
     from: usize,
@@ -23,54 +21,52 @@ struct Batch {
     end: usize,
 }
 
-// === impl World ===
-
 impl World {
-    /// Each server looks after its connections.
+    /// Maintains a server's replication connections.
     pub(super) fn server_tick(&mut self, node: usize) {
         self.watch_receiver(node);
-        self.watch_attached(node);
+        self.prune_senders(node);
         self.attach(node);
         self.apply_received(node);
         let jitter = self.random.within(0, 20 * MS);
         self.after(90 * MS + jitter, move |world| world.server_tick(node));
     }
 
-    /// What a replica applies is on disk.
+    /// Applying received writes also syncs them to disk.
     fn apply_received(&mut self, node: usize) {
         let data = &self.nodes[node].server.data;
         let (synced, received) = (data.synced, data.history.len());
-        if synced < received && self.nodes[node].server.answers(self.now) && self.random.chance(30) {
+        if synced < received && self.nodes[node].server.responds(self.now) && self.random.chance(30) {
             self.nodes[node].server.data.synced = received;
         }
     }
 
     fn watch_receiver(&mut self, node: usize) {
-        if !self.nodes[node].server.answers(self.now) {
+        if !self.nodes[node].server.responds(self.now) {
             return;
         }
         let Some(receiver) = self.nodes[node].server.process.as_ref().and_then(|process| process.receiver) else { return };
         let Some(connection) = receiver.connection else { return };
         let upstream = &self.nodes[receiver.upstream].server;
-        let known = upstream.process.as_ref().and_then(|process| process.attached.get(&node));
-        let alive = known.is_some_and(|attached| attached.connection == connection);
-        let passes = self.network.connects(receiver.upstream, node);
-        let hears = alive && passes && upstream.answers(self.now);
-        let timeout = BROKEN_AFTER.max(4 * self.raft.newest().settings.replication_heartbeat_ms() * MS);
-        let broken = (passes && !alive) || self.now.saturating_sub(receiver.heard) > timeout;
+        let sender = upstream.process.as_ref().and_then(|process| process.attached.get(&node));
+        let alive = sender.is_some_and(|attached| attached.connection == connection);
+        let reachable = self.network.connects(receiver.upstream, node);
+        let has_heartbeat = alive && reachable && upstream.responds(self.now);
+        let timeout = STREAM_TIMEOUT.max(4 * self.raft.newest().settings.replication_heartbeat_ms() * MS);
+        let broken = (reachable && !alive) || self.now.saturating_sub(receiver.heard_at) > timeout;
         let now = self.now;
         if let Some(receiver) = self.nodes[node].server.process.as_mut().and_then(|process| process.receiver.as_mut()) {
-            if hears {
-                receiver.heard = now;
+            if has_heartbeat {
+                receiver.heard_at = now;
             } else if broken {
                 receiver.connection = None;
             }
         }
     }
 
-    fn watch_attached(&mut self, node: usize) {
+    fn prune_senders(&mut self, node: usize) {
         let Some(process) = &self.nodes[node].server.process else { return };
-        let ended: Vec<usize> = process
+        let disconnected: Vec<usize> = process
             .attached
             .iter()
             .filter(|(replica, attached)| {
@@ -79,7 +75,7 @@ impl World {
             })
             .map(|(replica, _)| *replica)
             .collect();
-        for replica in ended {
+        for replica in disconnected {
             if (self.network.connects(node, replica) || self.random.chance(10))
                 && let Some(process) = &mut self.nodes[node].server.process
             {
@@ -88,46 +84,45 @@ impl World {
         }
     }
 
-    /// A receiver without a connection tries to make one.
+    /// A disconnected receiver tries to connect.
     pub(super) fn attach(&mut self, node: usize) {
         let Some(receiver) = self.nodes[node].server.process.as_ref().and_then(|process| process.receiver) else { return };
         let upstream = receiver.upstream;
         let server = &self.nodes[upstream].server;
-        let possible = receiver.connection.is_none()
-            && self.nodes[node].server.answers(self.now)
-            && server.answers(self.now)
+        let can_connect = receiver.connection.is_none()
+            && self.nodes[node].server.responds(self.now)
+            && server.responds(self.now)
             && upstream != node
             && !server.data.locked.contains(&node)
             && self.network.connects(node, upstream);
-        if !possible {
+        if !can_connect {
             return;
         }
-        let held = &self.nodes[node].server.data.held;
-        let sent = server.data.history.iter().position(|write| !held.contains(&write.id)).unwrap_or(server.data.history.len());
-        let connection = self.fresh();
-        let attached = Attached { connection, acknowledges: receiver.acknowledges, sent, busy: false };
+        let writes = &self.nodes[node].server.data.write_ids;
+        let sent = server.data.history.iter().position(|write| !writes.contains(&write.id)).unwrap_or(server.data.history.len());
+        let connection = self.next_id();
+        let attached = Sender { connection, acknowledges: receiver.acknowledges, sent, busy: false };
         if let Some(process) = &mut self.nodes[upstream].server.process {
             process.attached.insert(node, attached);
         }
         let now = self.now;
         if let Some(receiver) = self.nodes[node].server.process.as_mut().and_then(|process| process.receiver.as_mut()) {
             receiver.connection = Some(connection);
-            receiver.heard = now;
+            receiver.heard_at = now;
         }
-        // What it holds already counts for commits that wait: it acknowledges its position when it attaches.
+        // A replica acknowledges its position when it attaches, which counts for commits that are already waiting.
         let pid = self.nodes[upstream].server.process.as_ref().map_or(0, |process| process.pid);
         if receiver.acknowledges {
             self.acknowledge_up_to(node, upstream, pid, sent, self.now);
         }
-        self.pump(upstream);
+        self.send_batches(upstream);
     }
 
-    /// The receiver stops, nothing more comes.
     pub(super) fn stop_receiving(&mut self, node: usize) {
         if let Some(process) = &mut self.nodes[node].server.process {
             process.receiver = None;
         }
-        if !self.is_off(Control::ReconnectsByItself) {
+        if !self.has_control(Control::ReconnectsByItself) {
             self.nodes[node].server.data.upstream = None;
         }
     }
@@ -140,15 +135,15 @@ impl World {
         }
     }
 
-    /// Sends what replicas lack, one batch at a time to each.
-    pub(super) fn pump(&mut self, node: usize) {
+    /// Sends each replica the writes that it lacks, one batch at a time.
+    pub(super) fn send_batches(&mut self, node: usize) {
         let server = &mut self.nodes[node].server;
         let Some(process) = &mut server.process else { return };
         let (pid, end) = (process.pid, server.data.history.len());
         let mut batches = Vec::new();
         for (replica, attached) in process.attached.iter_mut().filter(|(_, attached)| !attached.busy && attached.sent < end) {
             attached.busy = true;
-            let end = end.min(attached.sent + BATCH);
+            let end = end.min(attached.sent + MAX_BATCH_WRITES);
             let writes = server.data.history[attached.sent..end].to_vec();
             batches.push(Batch { from: node, pid, to: *replica, connection: attached.connection, writes, end });
         }
@@ -162,8 +157,8 @@ impl World {
         let Batch { from, pid, to, connection, .. } = batch;
         let receiver = self.nodes[to].server.process.as_ref().and_then(|process| process.receiver);
         let Some(receiver) = receiver.filter(|receiver| receiver.connection == Some(connection)) else { return };
-        if !self.network.passes(from, to) || !self.nodes[to].server.answers(self.now) {
-            self.after(AGAIN, move |world| world.receive(batch));
+        if !self.network.can_send(from, to) || !self.nodes[to].server.responds(self.now) {
+            self.after(RETRY_INTERVAL, move |world| world.receive(batch));
             return;
         }
         let upstream = self.nodes[from].server.process.as_mut().filter(|process| process.pid == pid);
@@ -171,10 +166,10 @@ impl World {
         let Some(attached) = attached.filter(|attached| attached.connection == connection) else { return };
         attached.busy = false;
         attached.sent = batch.end;
-        let verdict = self.checks.promises.changes(id_of(to), "receives");
-        self.checks.judge("promise_kept", verdict);
+        let verdict = self.checks.freezes.on_data_change(id_of(to), "receives");
+        self.checks.record("promise_kept", verdict);
         let data = &self.nodes[to].server.data;
-        // A sync is of what comes: what came before may lie in another file.
+        // An fsync covers only the new writes, because earlier unsynced ones may be in another file.
         let syncs = !receiver.unsynced && data.synced == data.history.len();
         for write in batch.writes {
             self.nodes[to].server.append(write);
@@ -184,32 +179,32 @@ impl World {
         }
         let now = self.now;
         if let Some(receiver) = self.nodes[to].server.process.as_mut().and_then(|process| process.receiver.as_mut()) {
-            receiver.heard = now;
+            receiver.heard_at = now;
         }
         if receiver.acknowledges {
-            let disk = self.random.within(100, MS) * self.nodes[to].disk_slow;
-            let until = self.now + BROKEN_AFTER;
-            self.after(disk, move |world| world.acknowledge_up_to(to, from, pid, batch.end, until));
+            let delay = self.random.within(100, MS) * self.nodes[to].disk_slowdown;
+            let until = self.now + STREAM_TIMEOUT;
+            self.after(delay, move |world| world.acknowledge_up_to(to, from, pid, batch.end, until));
         }
-        self.pump(from);
+        self.send_batches(from);
     }
 
-    /// An acknowledgement under way: it counts even if the stream ends meanwhile.
+    /// Sends an acknowledgement, which counts even if the stream ends while it is in flight.
     fn acknowledge_up_to(&mut self, replica: usize, primary: usize, pid: u64, end: usize, until: Micros) {
         let delay = self.random.within(100, MS);
         self.after(delay, move |world| {
-            let passes = world.network.passes(replica, primary) && world.nodes[primary].server.answers(world.now);
-            if !passes {
+            let reachable = world.network.can_send(replica, primary) && world.nodes[primary].server.responds(world.now);
+            if !reachable {
                 if world.now < until {
-                    world.after(AGAIN, move |world| world.acknowledge_up_to(replica, primary, pid, end, until));
+                    world.after(RETRY_INTERVAL, move |world| world.acknowledge_up_to(replica, primary, pid, end, until));
                 }
                 return;
             }
             let Some(process) = world.nodes[primary].server.process.as_mut().filter(|process| process.pid == pid) else { return };
             for write in process.waiting.iter_mut().filter(|write| write.index < end) {
-                write.by.insert(replica);
+                write.acked_by.insert(replica);
             }
-            world.settle(primary);
+            world.finish_commits(primary);
         });
     }
 }

@@ -16,12 +16,12 @@ impl World {
         self.nodes[node].server.process.as_ref().is_some_and(|process| process.suspended)
     }
 
-    pub(super) fn suspend_asked(&mut self, node: usize, epoch: Epoch) {
+    pub(super) fn on_suspend_request(&mut self, node: usize, epoch: Epoch) {
         let armed = self.nodes[node]
             .supervisor
             .filter(|supervisor| supervisor.fence == Fence::Suspend)
             .and_then(|supervisor| supervisor.armed);
-        if armed.is_some_and(|(of, _)| of == epoch) {
+        if armed.is_some_and(|(armed_for, _)| armed_for == epoch) {
             self.suspend(node, epoch);
         }
     }
@@ -32,18 +32,18 @@ impl World {
         }
         // The thread that gets the signal may be waiting for a disk.
         let fails = !self.options.stalls_only && self.random.chance(10);
-        if fails && self.is_off(Control::SuspensionNotVerified) {
+        if fails && self.has_control(Control::SuspensionNotVerified) {
             return;
         }
         let Some(process) = self.nodes[node].server.process.as_mut().filter(|_| !fails) else { return self.fire(node, epoch) };
         process.suspended = true;
-        self.coverage.note("servers suspended");
+        self.coverage.hit("servers suspended");
         self.log(node, "switch", || format!("suspends {epoch}"));
         let armed = move |world: &Self| world.nodes[node].supervisor.and_then(|supervisor| supervisor.armed);
         let before = armed(self);
         let limit = if self.options.stalls_only { SUSPENSION_LIMIT.as_secs() * 1000 * MS } else { SHORT_LIMIT };
         self.after(limit, move |world| match world.is_suspended(node) && armed(world) == before {
-            true if world.is_off(Control::ResumedWithoutLease) => world.resume(node),
+            true if world.has_control(Control::ResumedWithoutLease) => world.resume(node),
             true => world.fire(node, epoch),
             false => {}
         });
@@ -52,7 +52,7 @@ impl World {
     pub(super) fn resume(&mut self, node: usize) {
         if let Some(process) = self.nodes[node].server.process.as_mut().filter(|process| process.suspended) {
             process.suspended = false;
-            self.coverage.note("servers resumed");
+            self.coverage.hit("servers resumed");
             self.log(node, "switch", || "resumes".to_owned());
         }
     }

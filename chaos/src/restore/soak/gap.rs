@@ -1,9 +1,10 @@
-//! The store is away for so long that a server removes log which was never stored. The hole is said, and a new backup comes by itself.
+//! The server purges unarchived WAL or binlog during a repository outage. The gap must be reported, and a new base backup must
+//! start automatically.
 //!
 //! ```text
-//!   stored ▪▪▪▪▪▪│ store away ──────────────│ well
-//!   the log      ▪▪▪▪ removed │▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪
-//!                  ▲ cannot be had           ▲ a new base: from here on to any second again
+//!   archived ▪▪▪▪│ repository down ─────────│ healthy
+//!   server log   ▪▪▪▪ purged  │▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪▪
+//!                  ▲ not restorable          ▲ new base backup: PITR works again from here
 //! ```
 
 use std::time::{Duration, Instant};
@@ -13,81 +14,79 @@ use jiff::Timestamp;
 use regent_core::{EngineKind, MemberId};
 use tokio::time::sleep;
 
-use super::{Mood, STORED, Soak, regent};
+use super::{BACKUP_TIMEOUT, BucketMode, Soak, regent};
 use crate::capture::admin;
 use crate::ensure_in_time;
-use crate::restore::archives::Archives;
+use crate::restore::archivers::Archivers;
 use crate::workload::{Session, Targets};
 
-/// What was read before the store went away waits in memory; this is read later.
-const READ: Duration = Duration::from_secs(3);
-/// For replicas to read on in a new file, and for the log to come into the store.
-const FOLLOWED: Duration = Duration::from_secs(1);
-const SQL: Duration = Duration::from_secs(20);
-
-// === impl Soak ===
+/// The archiver buffers what it read before the outage. Log written after this delay is not in that buffer.
+const ARCHIVER_DELAY: Duration = Duration::from_secs(3);
+/// Time for replicas to switch to a new log file, and for an upload to reach the repository.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Soak<'_> {
-    /// Returns what was seen.
-    pub(super) async fn lose_log(&mut self, archives: &mut Archives, targets: &Targets) -> Result<String> {
-        // Whoever has just made a backup makes no other for some minutes; a new process does not know of it.
+    /// Returns a summary of the outcome.
+    pub(super) async fn check_archive_gap(&mut self, archivers: &mut Archivers, targets: &Targets) -> Result<String> {
+        // An archiver waits some minutes between base backups. A restart clears that delay.
         let members: Vec<MemberId> = self.cluster.databases().map(|member| member.id).collect();
-        members.into_iter().try_for_each(|member| archives.replace(self.cluster, member))?;
-        sleep(READ).await;
-        self.bucket.set(Mood::Away);
-        sleep(READ).await;
+        members.into_iter().try_for_each(|member| archivers.restart(self.cluster, member))?;
+        sleep(ARCHIVER_DELAY).await;
+        self.bucket.set_mode(BucketMode::Unavailable);
+        sleep(ARCHIVER_DELAY).await;
         let now = Timestamp::now();
-        let lost = self.instant(now, now);
-        sleep(READ).await;
-        self.remove_log(targets).await.context("remove the log")?;
-        self.bucket.set(Mood::Well);
-        let began = Instant::now();
-        let after = self.instant_after().await?;
-        let took = began.elapsed();
-        let (good, said) = self.ask(lost).await?;
-        ensure!(!good && said.contains("nearest restorable time"), "{lost} lies in a gap: {said}");
-        Ok(format!("a new backup after {:.1} s; {}", took.as_secs_f64(), self.judge(after).await?))
+        let in_gap = self.random_time(now, now);
+        sleep(ARCHIVER_DELAY).await;
+        self.purge_log(targets).await.context("remove the log")?;
+        self.bucket.set_mode(BucketMode::Healthy);
+        let started = Instant::now();
+        let after = self.first_restorable_time().await?;
+        let elapsed = started.elapsed();
+        let (restorable, output) = self.dry_run(in_gap).await?;
+        ensure!(!restorable && output.contains("nearest restorable time"), "{in_gap} lies in a gap: {output}");
+        Ok(format!("a new backup after {:.1} s; {}", elapsed.as_secs_f64(), self.verify_restore(after).await?))
     }
 
-    /// The first one that can be had again.
-    async fn instant_after(&mut self) -> Result<Timestamp> {
-        let until = Instant::now() + STORED;
+    /// Waits for the first restorable time after the gap.
+    async fn first_restorable_time(&mut self) -> Result<Timestamp> {
+        let deadline = Instant::now() + BACKUP_TIMEOUT;
         loop {
             let now = Timestamp::now();
-            let at = self.instant(now, now);
-            // The log behind it must come into the store first.
-            sleep(READ + FOLLOWED).await;
-            let (good, said) = self.ask(at).await?;
-            if good {
+            let at = self.random_time(now, now);
+            // The log past `at` must be archived first.
+            sleep(ARCHIVER_DELAY + SETTLE_TIME).await;
+            let (restorable, output) = self.dry_run(at).await?;
+            if restorable {
                 return Ok(at);
             }
-            ensure_in_time!(Instant::now() < until, "there is no new backup after {} s: {said}", STORED.as_secs());
+            ensure_in_time!(Instant::now() < deadline, "there is no new backup after {} s: {output}", BACKUP_TIMEOUT.as_secs());
         }
     }
 
-    async fn ask(&self, at: Timestamp) -> Result<(bool, String)> {
-        let settings = self.cluster.settings_file(self.cluster.databases().next().context("a member")?.id)?;
+    async fn dry_run(&self, at: Timestamp) -> Result<(bool, String)> {
+        let settings = self.cluster.config_file(self.cluster.databases().next().context("a member")?.id)?;
         // The dry run itself fails on a member that has data. It prints a plan only if the backups reach that time.
-        let (_, said) = regent(self.cluster, &settings, &["restore", "--dry-run", &format!("--at={at}")]).await?;
-        Ok((said.contains("To be restored"), said))
+        let (_, output) = regent(self.cluster, &settings, &["restore", "--dry-run", &format!("--at={at}")]).await?;
+        Ok((output.contains("To be restored"), output))
     }
 
-    /// As the primary's server does it in the end, whoever still wants it.
-    async fn remove_log(&self, targets: &Targets) -> Result<()> {
+    /// Purges the primary's WAL or binlog, as the server eventually does even if a reader still needs it.
+    async fn purge_log(&self, targets: &Targets) -> Result<()> {
         let primary = self.cluster.primary().await?;
         let target = targets.members.iter().find(|target| target.member == primary.0).context("the primary's address")?;
-        let mut session = Session::open(&admin(self.cluster, targets)?, target.database, SQL).await?;
+        let mut session = Session::open(&admin(self.cluster, targets)?, target.database, QUERY_TIMEOUT).await?;
         if self.cluster.engine() != EngineKind::Postgres {
             session.execute("FLUSH BINARY LOGS".to_owned()).await?;
-            sleep(FOLLOWED).await;
+            sleep(SETTLE_TIME).await;
             return Ok(session.execute("PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY".to_owned()).await?);
         }
         session.execute("SELECT pg_switch_wal()".to_owned()).await?;
         session.execute("CHECKPOINT".to_owned()).await?;
-        sleep(FOLLOWED).await;
+        sleep(SETTLE_TIME).await;
         // The number in the name of the segment with which a recovery would begin.
         let needed = "SELECT ('x' || substr(pg_walfile_name(redo_lsn), 9))::bit(64)::bigint FROM pg_control_checkpoint()";
-        let needed = session.number(needed, SQL).await?;
+        let needed = session.number(needed, QUERY_TIMEOUT).await?;
         for entry in std::fs::read_dir(self.cluster.data_dir(primary)?.join("pg_wal"))? {
             let path = entry?.path();
             let name = path.file_name().and_then(|name| name.to_str()).filter(|name| name.len() == 24).unwrap_or_default();

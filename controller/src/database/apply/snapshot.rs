@@ -5,19 +5,17 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, ListParams};
 use serde_json::{Value, json};
 
-use super::{StepContext, words};
+use super::{StepContext, api_message};
 use crate::client::{ApiError, call};
 use crate::cluster::agents::AgentError;
 use crate::cluster::api::Objects;
 use crate::cluster::objects::{Kind, Object};
 use crate::database::backup::BackupState;
-use crate::database::backup::snapshots::{Order, is_orphan, job, owned_by};
-use crate::inject::trial;
+use crate::database::backup::snapshots::{SnapshotStep, is_orphan, owned_by, verify_job};
+use crate::inject::verifier_pod;
 
-const UNKNOWN: &str = "this Kubernetes cluster has no VolumeSnapshots: install the snapshot-controller and a CSI driver that \
+const UNSUPPORTED: &str = "this Kubernetes cluster has no VolumeSnapshots: install the snapshot-controller and a CSI driver that \
     supports them, or set `method: copy`";
-
-// === impl StepContext ===
 
 impl StepContext<'_> {
     /// Without its owner a snapshot would outlive its Backup.
@@ -32,62 +30,62 @@ impl StepContext<'_> {
         objects.replace(Kind::VolumeSnapshot, &snapshot).await
     }
 
-    pub(super) async fn see_to_snapshot(&self, order: &Order) -> Result<(), ApiError> {
-        match order {
-            Order::Cut { backup, id, pod, now, snapshot } => {
-                let state = match self.cut(id, pod, snapshot).await {
+    pub(super) async fn run_snapshot_step(&self, step: &SnapshotStep) -> Result<(), ApiError> {
+        match step {
+            SnapshotStep::Cut { backup, id, pod, now, snapshot } => {
+                let state = match self.take_snapshot(id, pod, snapshot).await {
                     Ok(()) => {
                         BackupState { state: "Making".to_owned(), asked: now.clone(), by: pod.clone(), ..BackupState::default() }
                     }
-                    Err(says) => BackupState { state: "Waiting".to_owned(), says, ..BackupState::default() },
+                    Err(message) => BackupState { state: "Waiting".to_owned(), says: message, ..BackupState::default() },
                 };
-                self.note(backup, &state).await
+                self.update_backup(backup, &state).await
             }
-            Order::End { id, pod } => {
-                self.end(id, pod).await;
+            SnapshotStep::End { id, pod } => {
+                self.end_barrier(id, pod).await;
                 Ok(())
             }
-            Order::TryOut { backup, id, pod, claim, state } => {
-                let says = self.try_out(id, pod, claim).await.err().unwrap_or_else(|| state.says.clone());
-                self.note(backup, &BackupState { says, ..state.clone() }).await
+            SnapshotStep::TryOut { backup, id, pod, claim, state } => {
+                let message = self.verify(id, pod, claim).await.err().unwrap_or_else(|| state.says.clone());
+                self.update_backup(backup, &BackupState { says: message, ..state.clone() }).await
             }
         }
     }
 
-    async fn cut(&self, id: &str, pod: &str, snapshot: &Object) -> Result<(), String> {
+    async fn take_snapshot(&self, id: &str, pod: &str, snapshot: &Object) -> Result<(), String> {
         match self.objects.is_missing(snapshot).await {
             Ok(true) => {}
             Ok(false) => return Err(format!("a VolumeSnapshot {} exists already", snapshot.name)),
-            Err(error) if error.code() == Some(404) => return Err(UNKNOWN.to_owned()),
-            Err(error) => return Err(words(&error)),
+            Err(error) if error.code() == Some(404) => return Err(UNSUPPORTED.to_owned()),
+            Err(error) => return Err(api_message(&error)),
         }
-        self.reach.ask(pod, "/cut", &json!({ "id": id })).await.map_err(|error| match error {
+        self.agents.post(pod, "/cut", &json!({ "id": id })).await.map_err(|error| match error {
             AgentError::Refused { status: StatusCode::NOT_FOUND, .. } => {
                 format!("the agent of {pod} is too old to take snapshots: waiting until its pod is replaced")
             }
             error => error.to_string(),
         })?;
-        let made = self.objects.create(snapshot).await;
-        // Without an answer it may be there, and be cut.
-        if made.as_ref().is_err_and(|error| error.code().is_some()) {
-            self.end(id, pod).await;
+        let created = self.objects.create(snapshot).await;
+        // Without a reply, the snapshot may exist and still be taken, so the barrier stays.
+        if created.as_ref().is_err_and(|error| error.code().is_some()) {
+            self.end_barrier(id, pod).await;
         }
-        made.map(drop).map_err(|error| words(&error))
+        created.map(drop).map_err(|error| api_message(&error))
     }
 
-    /// The marks end by themselves, too.
-    async fn end(&self, id: &str, pod: &str) {
-        if let Err(error) = self.reach.ask(pod, "/cut", &json!({ "id": id, "over": true })).await {
+    /// Best effort: the snapshot barrier also expires by itself.
+    async fn end_barrier(&self, id: &str, pod: &str) {
+        if let Err(error) = self.agents.post(pod, "/cut", &json!({ "id": id, "over": true })).await {
             tracing::debug!(%error, pod, "cannot end the snapshot barrier: the member keeps marking its volume for a while");
         }
     }
 
-    async fn try_out(&self, id: &str, pod: &str, claim: &Value) -> Result<(), String> {
+    async fn verify(&self, id: &str, pod: &str, claim: &Value) -> Result<(), String> {
         let api: Api<Pod> = Api::namespaced(self.client.clone(), self.namespace);
-        let one = ListParams::default().fields(&format!("metadata.name={pod}"));
-        let found = call(format!("find pod {pod}"), api.list(&one)).await.map_err(|error| words(&error))?;
-        let live = found.items.first().ok_or_else(|| format!("pod {pod} is gone"))?;
-        let job = job(self.namespace, id, &trial(live, id, claim)?);
-        self.objects.create(&job).await.map(drop).map_err(|error| words(&error))
+        let by_name = ListParams::default().fields(&format!("metadata.name={pod}"));
+        let found = call(format!("find pod {pod}"), api.list(&by_name)).await.map_err(|error| api_message(&error))?;
+        let member_pod = found.items.first().ok_or_else(|| format!("pod {pod} is gone"))?;
+        let job = verify_job(self.namespace, id, &verifier_pod(member_pod, id, claim)?);
+        self.objects.create(&job).await.map(drop).map_err(|error| api_message(&error))
     }
 }

@@ -10,48 +10,48 @@ use crate::cluster::members::{Member, View};
 use crate::cluster::objects::{Kind, Object};
 use crate::database::kind::{Database, Recovery};
 use crate::database::observed::ObservedState;
-use crate::database::plan::{Finding, Step, copies_of, server};
-use crate::database::template::{MAKER, owner};
+use crate::database::plan::{Finding, Step, running_primary, synced_pods};
+use crate::database::template::{MANAGER, owner};
 use crate::names;
 
-/// An archive process that has told nothing for so long does not run.
-const SILENT: SignedDuration = SignedDuration::from_secs(120);
-/// A member that has not begun after this long, and does nothing, has failed.
-const GIVEN_UP: SignedDuration = SignedDuration::from_mins(5);
-/// The log is stored every few seconds: older than this somebody must look.
-const BEHIND: SignedDuration = SignedDuration::from_mins(5);
-/// What is said of the newest instant is renewed this often: each time is a write to the API server.
-const TOLD_AGAIN: SignedDuration = SignedDuration::from_secs(50);
+/// An archiver that has not reported for this long counts as stopped.
+const REPORT_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
+/// A backup has failed if its member is idle this long after the request.
+const START_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
+/// WAL or binlog is archived every few seconds. A larger lag than this needs attention.
+const MAX_ARCHIVE_LAG: SignedDuration = SignedDuration::from_mins(5);
+/// How often the latest restorable time is refreshed. Each refresh is a write to the API server.
+const REFRESH_PERIOD: SignedDuration = SignedDuration::from_secs(50);
 
-/// What is to be done for the objects of kind `Backup`.
-pub(crate) fn steps(database: &Database, seen: &ObservedState, now: Timestamp) -> Vec<Step> {
-    let told = seen.backups.as_ref().filter(|told| told.archives);
-    // Those of data that a restore has replaced are found by `--founding`: by its instant alone one could stand for other data.
-    let own = told.into_iter().flat_map(|told| &told.bases).filter(|base| base.founding.is_empty());
-    let all: Vec<&BaseStatus> = own.collect();
-    let mut free = all.clone();
-    free.retain(|base| !seen.records.iter().any(|record| record.id() == Some(&base.id)));
+/// The steps that sync the `Backup` objects with the repository.
+pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestamp) -> Vec<Step> {
+    let report = observed.backups.as_ref().filter(|report| report.archives);
+    // Skips replaced backup histories. Those need `--founding`, because a time alone could select other data.
+    let current = report.into_iter().flat_map(|report| &report.bases).filter(|base| base.founding.is_empty());
+    let all: Vec<&BaseStatus> = current.collect();
+    let mut unmatched = all.clone();
+    unmatched.retain(|base| !observed.records.iter().any(|record| record.id() == Some(&base.id)));
     let mut steps = Vec::new();
-    // What people have asked for comes first: of two bases one is theirs. One at a time: a member makes one.
-    let mut busy = seen.records.iter().any(Backup::is_being_made);
-    for record in seen.records.iter().filter(|record| record.id().is_none()) {
-        let step = wanted(database, seen, record, (&mut free, busy), now);
+    // Requested backups are matched first, so that they get a new base backup. Only one backup runs at a time.
+    let mut busy = observed.records.iter().any(Backup::is_running);
+    for record in observed.records.iter().filter(|record| record.id().is_none()) {
+        let step = request_step(database, observed, record, (&mut unmatched, busy), now);
         busy |= matches!(step, Some(Step::Save { .. }));
         steps.extend(step);
     }
-    for record in &seen.records {
-        let Some((id, told)) = record.id().zip(told) else { continue };
-        // Also of data that a restore or an upgrade has replaced: a new database can begin with those.
-        match told.bases.iter().find(|base| base.id == id) {
-            Some(base) => steps.extend(note(record, BackupState { asked: record.state().asked, ..state_of(base) })),
-            // A store that was not read yet lists nothing, and one that is damaged not all.
-            None if !all.is_empty() && told.restorable_ms.is_some() && told.trouble.is_empty() => {
+    for record in &observed.records {
+        let Some((id, report)) = record.id().zip(report) else { continue };
+        // Includes histories that a restore or upgrade replaced: a new database can still be restored from them.
+        match report.bases.iter().find(|base| base.id == id) {
+            Some(base) => steps.extend(status_step(record, BackupState { asked: record.state().asked, ..state_of(base) })),
+            // A repository that was not read yet lists nothing, and a damaged one may omit backups.
+            None if !all.is_empty() && report.restorable_ms.is_some() && report.trouble.is_empty() => {
                 steps.push(Step::Forget(record.name_any()));
             }
             None => {}
         }
     }
-    for base in free {
+    for base in unmatched {
         let (name, object) = mirror(database, base);
         steps.push(Step::Apply(object));
         steps.push(Step::Note { backup: name, state: state_of(base) });
@@ -59,78 +59,85 @@ pub(crate) fn steps(database: &Database, seen: &ObservedState, now: Timestamp) -
     steps
 }
 
-/// One that somebody has asked for and that is not there yet.
-fn wanted(
+/// The next step for a requested backup that is not in the repository yet.
+fn request_step(
     database: &Database,
-    seen: &ObservedState,
+    observed: &ObservedState,
     record: &Backup,
-    (free, busy): (&mut Vec<&BaseStatus>, bool),
+    (unmatched, busy): (&mut Vec<&BaseStatus>, bool),
     now: Timestamp,
 ) -> Option<Step> {
     let state = record.state();
-    let waits = |says: &str| note(record, BackupState { state: "Waiting".to_owned(), says: says.to_owned(), ..state.clone() });
-    if database.saves().is_none() {
-        return waits("this database has no backup repository: set `backup: {store: …}` in the Database");
+    let waiting = |message: &str| {
+        status_step(record, BackupState { state: "Waiting".to_owned(), says: message.to_owned(), ..state.clone() })
+    };
+    if database.backup_config().is_none() {
+        return waiting("this database has no backup repository: set `backup: {store: …}` in the Database");
     }
-    if let Ok(asked) = state.asked.parse::<Timestamp>() {
+    if let Ok(sent_at) = state.asked.parse::<Timestamp>() {
         // An earlier base backup would lack commits. A repeated request still counts from the object's creation, which is in
         // whole seconds, so that it succeeds on a primary with a slow clock.
-        let since = record.creation_timestamp().map_or(asked, |created| asked.min(created.0 + SignedDuration::from_secs(1)));
-        let fits = |base: &&BaseStatus| instant(base.at_ms) >= since;
-        if let Some(place) = free.iter().position(fits) {
-            let base = free.remove(place);
-            return note(record, BackupState { asked: state.asked, ..state_of(base) });
+        let since = record.creation_timestamp().map_or(sent_at, |created| sent_at.min(created.0 + SignedDuration::from_secs(1)));
+        let is_newer = |base: &&BaseStatus| timestamp(base.at_ms) >= since;
+        if let Some(index) = unmatched.iter().position(is_newer) {
+            let base = unmatched.remove(index);
+            return status_step(record, BackupState { asked: state.asked, ..state_of(base) });
         }
-        let says = seen.maker.as_ref().map(|maker| [&maker.trouble, &maker.doing].into_iter().find(|words| !words.is_empty()));
-        let says = says.flatten().cloned().unwrap_or_default();
-        let goes_on = seen.maker.as_ref().is_some_and(|maker| !maker.doing.is_empty());
-        if !goes_on && now.duration_since(asked) > GIVEN_UP {
-            // It has failed, or its pod is gone: it is asked for anew.
-            let says = if says.is_empty() { format!("{} did not complete the backup", state.by) } else { says };
-            return note(record, BackupState { state: "Waiting".to_owned(), says, ..BackupState::default() });
+        let message =
+            observed.maker.as_ref().map(|runner| [&runner.trouble, &runner.doing].into_iter().find(|text| !text.is_empty()));
+        let message = message.flatten().cloned().unwrap_or_default();
+        let is_running = observed.maker.as_ref().is_some_and(|runner| !runner.doing.is_empty());
+        if !is_running && now.duration_since(sent_at) > START_TIMEOUT {
+            // The backup failed, or its pod is gone. Resetting the status requests it again.
+            let message = if message.is_empty() { format!("{} did not complete the backup", state.by) } else { message };
+            return status_step(record, BackupState { state: "Waiting".to_owned(), says: message, ..BackupState::default() });
         }
-        return note(record, BackupState { says, ..state });
+        return status_step(record, BackupState { says: message, ..state });
     }
     if busy {
-        return waits("another backup is running");
+        return waiting("another backup is running");
     }
-    match maker(seen.view.as_ref()?) {
+    match backup_pod(observed.view.as_ref()?) {
         Some(pod) => Some(Step::Save { backup: record.name_any(), pod: pod.to_owned(), now: now.to_string() }),
-        None => waits("there is no primary"),
+        None => waiting("there is no primary"),
     }
 }
 
-/// Replicas that stream, and against which nothing speaks: rows that are known to be wrong do, too.
+/// Streaming replicas without any reported problem. Known row differences count as a problem.
 pub(crate) fn healthy_replicas(view: &View) -> impl Iterator<Item = &Member> {
     view.members.iter().filter(|member| member.state == "streaming" && member.why_not.is_empty())
 }
 
-/// The pod whose member makes backups and restores: a healthy replica, always the same one; the primary where there is none.
-pub(crate) fn maker(view: &View) -> Option<&str> {
-    healthy_replicas(view).map(|member| member.name.as_str()).max().or_else(|| server(view)).or_else(|| copies_of(view).max())
+/// The pod that runs backups and restores: always the same healthy replica, or the primary if there is none.
+pub(crate) fn backup_pod(view: &View) -> Option<&str> {
+    healthy_replicas(view)
+        .map(|member| member.name.as_str())
+        .max()
+        .or_else(|| running_primary(view))
+        .or_else(|| synced_pods(view).max())
 }
 
-/// Writes the state down where it is another than before.
-pub(crate) fn note(record: &Backup, state: BackupState) -> Option<Step> {
+/// A step that writes `state`, if it has changed.
+pub(crate) fn status_step(record: &Backup, state: BackupState) -> Option<Step> {
     (record.status.as_ref() != Some(&state)).then(|| Step::Note { backup: record.name_any(), state })
 }
 
-/// The object for a base that nobody has asked for by one.
+/// The `Backup` object for a base backup that no object requested.
 fn mirror(database: &Database, base: &BaseStatus) -> (String, Object) {
     let name = format!("{}-{}", database.name_any(), base.id.to_ascii_lowercase());
-    (name.clone(), record(database, &name))
+    (name.clone(), backup_object(database, &name))
 }
 
-/// An object of that name; where no base belongs to it, it asks for one.
-pub(crate) fn record(database: &Database, name: &str) -> Object {
-    let own = database.name_any();
+/// A `Backup` object with this name. Unless a base backup is assigned to it, it requests a new one.
+pub(crate) fn backup_object(database: &Database, name: &str) -> Object {
+    let cluster = database.name_any();
     let body = json!({
         "apiVersion": Kind::Backup.api_version(), "kind": Kind::Backup.as_str(),
         "metadata": {
             "name": name, "namespace": database.metadata.namespace, "ownerReferences": [owner(database)],
-            "labels": { names::MANAGED_BY: MAKER, names::CLUSTER: own },
+            "labels": { names::MANAGED_BY: MANAGER, names::CLUSTER: cluster },
         },
-        "spec": { "database": own },
+        "spec": { "database": cluster },
     });
     Object { kind: Kind::Backup, name: name.to_owned(), body }
 }
@@ -145,8 +152,8 @@ fn state_of(base: &BaseStatus) -> BackupState {
         .to_owned(),
         says: base.unusable.clone(),
         id: base.id.clone(),
-        at: written(base.at_ms.div_ceil(1000) * 1000),
-        stored: size(base.stored),
+        at: format_time(base.at_ms.div_ceil(1000) * 1000),
+        stored: format_size(base.stored),
         by: base.member.clone(),
         version: base.version.clone(),
         founding: base.founding.clone(),
@@ -154,71 +161,77 @@ fn state_of(base: &BaseStatus) -> BackupState {
     }
 }
 
-/// Whether a mistake can be undone.
-pub(crate) fn recoverable(database: &Database, seen: &ObservedState, now: Timestamp) -> Finding {
-    if database.saves().is_none() {
-        let words = "backups are not configured: set `backup: {store: …}`, or `backup: {store: none}` if that is intended";
-        return Err(("NoStore", words.to_owned()));
+/// The `Recoverable` condition.
+pub(crate) fn recoverable(database: &Database, observed: &ObservedState, now: Timestamp) -> Finding {
+    if database.backup_config().is_none() {
+        let message = "backups are not configured: set `backup: {store: …}`, or `backup: {store: none}` if that is intended";
+        return Err(("NoStore", message.to_owned()));
     }
     if !database.spec.running {
         return Err(("Sleeping", "the database is stopped: its backups are unchanged".to_owned()));
     }
-    let Some(told) = &seen.backups else {
+    let Some(report) = &observed.backups else {
         return Err(("Unknown", "the primary does not report its backup status".to_owned()));
     };
-    if now.duration_since(instant(told.at_ms)) > SILENT {
-        let pod = seen.view.as_ref().and_then(server).unwrap_or("the primary's pod");
+    if now.duration_since(timestamp(report.at_ms)) > REPORT_TIMEOUT {
+        let pod = observed.view.as_ref().and_then(running_primary).unwrap_or("the primary's pod");
         return Err(("Silent", format!("backups are stalled: see kubectl logs {pod} -c regent-archive")));
     }
-    if !told.trouble.is_empty() {
-        return Err(("BackupsFail", format!("backups: {}", told.trouble)));
+    if !report.trouble.is_empty() {
+        return Err(("BackupsFail", format!("backups: {}", report.trouble)));
     }
-    match told.restorable_ms.map(instant) {
+    match report.restorable_ms.map(timestamp) {
         None => Err(("FirstBackupRuns", "the first backup is not complete yet".to_owned())),
-        Some(newest) if now.duration_since(newest) > BEHIND => {
-            Err(("Behind", format!("nothing newer than {} can be restored", written(told.restorable_ms.unwrap_or(0)))))
+        Some(newest) if now.duration_since(newest) > MAX_ARCHIVE_LAG => {
+            Err(("Behind", format!("nothing newer than {} can be restored", format_time(report.restorable_ms.unwrap_or(0)))))
         }
         Some(_) => Ok(()),
     }
 }
 
-/// The span of instants that can be had. Only what is news is told.
-pub(crate) fn span(database: &Database, seen: &ObservedState) -> Option<Recovery> {
-    let known = database.status.as_ref().and_then(|status| status.recovery.clone());
-    let Some(told) =
-        seen.backups.as_ref().filter(|told| told.archives && (told.restorable_ms.is_some() || told.trouble.is_empty()))
+/// The point-in-time recovery window. The stored one is kept unless it has changed enough.
+pub(crate) fn recovery_window(database: &Database, observed: &ObservedState) -> Option<Recovery> {
+    let stored = database.status.as_ref().and_then(|status| status.recovery.clone());
+    let Some(report) = observed
+        .backups
+        .as_ref()
+        .filter(|report| report.archives && (report.restorable_ms.is_some() || report.trouble.is_empty()))
     else {
-        return known.filter(|_| database.saves().is_some());
+        return stored.filter(|_| database.backup_config().is_some());
     };
-    let (newest, earliest) = (told.restorable_ms?, written(told.window.first()?.0.div_ceil(1000) * 1000));
-    if let Some(known) = known {
-        let before = known.latest.parse::<Timestamp>().unwrap_or(Timestamp::UNIX_EPOCH);
-        let newer = instant(newest).duration_since(before);
-        if known.earliest == earliest && known.gaps == gaps(told) && newer >= SignedDuration::ZERO && newer < TOLD_AGAIN {
-            return Some(known);
+    let (newest, earliest) = (report.restorable_ms?, format_time(report.window.first()?.0.div_ceil(1000) * 1000));
+    if let Some(stored) = stored {
+        let before = stored.latest.parse::<Timestamp>().unwrap_or(Timestamp::UNIX_EPOCH);
+        let advance = timestamp(newest).duration_since(before);
+        if stored.earliest == earliest
+            && stored.gaps == gaps(report)
+            && advance >= SignedDuration::ZERO
+            && advance < REFRESH_PERIOD
+        {
+            return Some(stored);
         }
     }
-    Some(Recovery { earliest, latest: written(newest), gaps: gaps(told) })
+    Some(Recovery { earliest, latest: format_time(newest), gaps: gaps(report) })
 }
 
-fn gaps(told: &BackupStatus) -> i32 {
-    i32::try_from(told.gaps).unwrap_or(i32::MAX)
+fn gaps(report: &BackupStatus) -> i32 {
+    i32::try_from(report.gaps).unwrap_or(i32::MAX)
 }
 
-fn instant(ms: u64) -> Timestamp {
+fn timestamp(ms: u64) -> Timestamp {
     i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or(Timestamp::UNIX_EPOCH)
 }
 
-/// Whole seconds: Kubernetes reads no finer ones.
-fn written(ms: u64) -> String {
-    let at = instant(ms);
+/// Rounds to whole seconds, because Kubernetes accepts no finer precision.
+fn format_time(ms: u64) -> String {
+    let at = timestamp(ms);
     at.round(Unit::Second).unwrap_or(at).to_string()
 }
 
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     let units = [(40, "Ti"), (30, "Gi"), (20, "Mi")];
-    let fits = units.into_iter().find(|(shift, _)| bytes >> shift > 0);
-    fits.map_or_else(|| format!("{}Ki", bytes >> 10), |(shift, unit)| format!("{}{unit}", bytes >> shift))
+    let largest = units.into_iter().find(|(shift, _)| bytes >> shift > 0);
+    largest.map_or_else(|| format!("{}Ki", bytes >> 10), |(shift, unit)| format!("{}{unit}", bytes >> shift))
 }
 
 #[cfg(test)]

@@ -9,11 +9,11 @@ use serde_json::{Value, json};
 
 use super::Backup;
 use crate::cluster::objects::{Kind, Object};
-use crate::database::connection::print;
+use crate::database::connection::fingerprint;
 use crate::database::kind::{Database, Recovery};
 use crate::database::observed::ObservedState;
 use crate::database::plan::{Step, name};
-use crate::database::template::{MADE_OF, MAKER};
+use crate::database::template::{MANAGER, SPEC_HASH};
 use crate::{inject, names};
 
 /// Label of the CronJob and its pods: the database's name.
@@ -21,98 +21,101 @@ pub(crate) const LABEL: &str = "regent.dev/disposes";
 /// Annotations of the CronJob: the Database that sets its deadline, and the cluster whose backups it deletes.
 pub(super) const DATABASE_UID: &str = "regent.dev/database-uid";
 pub(super) const CLUSTER_ID: &str = "regent.dev/cluster-id";
-const FAILING: SignedDuration = SignedDuration::from_hours(3);
+const WARN_AFTER: SignedDuration = SignedDuration::from_hours(3);
 
-/// What is observed for the deadline.
+/// The observed state of the disposal CronJobs.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Disposers {
-    /// Also those of earlier databases with this name.
+    /// Includes the CronJobs of earlier databases with this name.
     pub(crate) jobs: Vec<CronJob>,
     /// As the primary reports it.
     pub(crate) cluster_id: Option<String>,
-    /// The repository and the pod spec that follow from the primary's pod.
-    pub(crate) wanted: Option<(String, Value)>,
+    /// The repository URL and pod spec, derived from the primary's pod.
+    pub(crate) desired: Option<(String, Value)>,
     /// The database's snapshots that lack the cluster ID.
     pub(crate) unmarked: Vec<String>,
 }
 
 impl Disposers {
-    /// A new Database takes over only if it continues the same cluster, on retained volumes.
-    fn own<'a>(&'a self, database: &'a Database) -> impl Iterator<Item = &'a CronJob> {
-        let marks = [(DATABASE_UID, database.metadata.uid.as_ref()), (CLUSTER_ID, self.cluster_id.as_ref())];
-        self.jobs.iter().filter(move |job| marks.iter().any(|(key, own)| own.is_some() && job.annotations().get(*key) == *own))
+    /// The CronJobs of `database`. A new Database inherits one only if it continues the same cluster, on retained volumes.
+    fn jobs_of<'a>(&'a self, database: &'a Database) -> impl Iterator<Item = &'a CronJob> {
+        let ids = [(DATABASE_UID, database.metadata.uid.as_ref()), (CLUSTER_ID, self.cluster_id.as_ref())];
+        self.jobs.iter().filter(move |job| ids.iter().any(|(key, id)| id.is_some() && job.annotations().get(*key) == *id))
     }
 }
 
-/// In days, or why it is invalid.
+/// The deadline in days, or why it is invalid.
 pub(crate) fn deadline(database: &Database) -> Option<Result<u32, String>> {
     let backup = database.spec.backup.as_ref()?;
     Some(inject::deadline(backup.dispose_after.as_ref()?, backup.keep.as_deref()))
 }
 
-pub(crate) fn steps(database: &Database, seen: &ObservedState, now: Timestamp) -> Vec<Step> {
-    let found = &seen.disposers;
+pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestamp) -> Vec<Step> {
+    let existing = &observed.disposers;
     let Some(Ok(days)) = deadline(database) else {
-        return found.own(database).map(|job| Step::EndDisposal(job.name_any())).collect();
+        return existing.jobs_of(database).map(|job| Step::EndDisposal(job.name_any())).collect();
     };
-    let current = found.wanted.as_ref().zip(found.cluster_id.as_ref()).map(|((url, pod), id)| {
+    let current = existing.desired.as_ref().zip(existing.cluster_id.as_ref()).map(|((url, pod), id)| {
         // A CronJob's name has at most 52 characters.
-        let job = format!("{:.35}-dispose-{:.8}", name(database), print(&format!("{id} {url}")));
+        let job = format!("{:.35}-dispose-{:.8}", name(database), fingerprint(&format!("{id} {url}")));
         cron_job(database, job, id, pod.clone(), days)
     });
-    // Those of a stopped database or a former repository keep their pod, and follow only the deadline.
-    let others = found.own(database).filter(|job| current.as_ref().is_none_or(|current| current.name != job.name_any()));
+    // CronJobs of a stopped database or a former repository keep their pod spec. Only their deadline is updated.
+    let others = existing.jobs_of(database).filter(|job| current.as_ref().is_none_or(|current| current.name != job.name_any()));
     let mut changed: Vec<Object> = others.filter_map(|job| with_deadline(database, job, days)).collect();
     changed.extend(current.filter(|current| {
-        let made_of = current.body["metadata"]["annotations"][MADE_OF].as_str();
-        found.jobs.iter().all(|job| job.annotations().get(MADE_OF).map(String::as_str) != made_of)
+        let hash = current.body["metadata"]["annotations"][SPEC_HASH].as_str();
+        existing.jobs.iter().all(|job| job.annotations().get(SPEC_HASH).map(String::as_str) != hash)
     }));
-    let cutoff = stopped_cutoff(database, seen, now);
-    let gone = seen.records.iter().filter(|record| taken(record).zip(cutoff).is_some_and(|(at, cutoff)| at < cutoff));
+    let cutoff = stopped_cutoff(database, observed, now);
+    let expired = observed.records.iter().filter(|record| taken_at(record).zip(cutoff).is_some_and(|(at, cutoff)| at < cutoff));
     let mark = |backup: &String| {
-        Some(Step::Annotate { backup: backup.clone(), annotations: [(CLUSTER_ID.to_owned(), found.cluster_id.clone()?)].into() })
+        Some(Step::Annotate {
+            backup: backup.clone(),
+            annotations: [(CLUSTER_ID.to_owned(), existing.cluster_id.clone()?)].into(),
+        })
     };
     changed
         .into_iter()
         .map(Step::ScheduleDisposal)
-        .chain(found.unmarked.iter().filter_map(mark))
-        .chain(gone.map(|record| Step::Forget(record.name_any())))
+        .chain(existing.unmarked.iter().filter_map(mark))
+        .chain(expired.map(|record| Step::Forget(record.name_any())))
         .collect()
 }
 
-/// A stopped database has no archiver that reports what is left.
-fn stopped_cutoff(database: &Database, seen: &ObservedState, now: Timestamp) -> Option<Timestamp> {
-    seen.disposers.own(database).next().filter(|_| !database.spec.running && seen.backups.is_none())?;
+/// Backups before this time count as deleted while the database is stopped, because no archiver reports what is left.
+fn stopped_cutoff(database: &Database, observed: &ObservedState, now: Timestamp) -> Option<Timestamp> {
+    observed.disposers.jobs_of(database).next().filter(|_| !database.spec.running && observed.backups.is_none())?;
     now.checked_sub(SignedDuration::from_hours(24 * i64::from(deadline(database)?.ok()?))).ok()
 }
 
-pub(super) fn taken(record: &Backup) -> Option<Timestamp> {
+pub(super) fn taken_at(record: &Backup) -> Option<Timestamp> {
     record.state().at.parse().ok()
 }
 
 /// The part of the last reported recovery window that the deadline leaves.
-pub(crate) fn remaining(database: &Database, seen: &ObservedState, window: Recovery, now: Timestamp) -> Option<Recovery> {
+pub(crate) fn remaining(database: &Database, observed: &ObservedState, window: Recovery, now: Timestamp) -> Option<Recovery> {
     let is_passed = |cutoff: &Timestamp| window.earliest.parse::<Timestamp>().is_ok_and(|earliest| earliest < *cutoff);
-    let Some(cutoff) = stopped_cutoff(database, seen, now).filter(is_passed) else { return Some(window) };
-    let earliest = seen.records.iter().filter_map(taken).filter(|at| *at >= cutoff).min()?;
+    let Some(cutoff) = stopped_cutoff(database, observed, now).filter(is_passed) else { return Some(window) };
+    let earliest = observed.records.iter().filter_map(taken_at).filter(|at| *at >= cutoff).min()?;
     Some(Recovery { earliest: earliest.to_string(), ..window })
 }
 
 /// Why the deadline is not enforced.
-pub(crate) fn warning(database: &Database, seen: &ObservedState, now: Timestamp) -> Option<String> {
+pub(crate) fn warning(database: &Database, observed: &ObservedState, now: Timestamp) -> Option<String> {
     let is_failing = |job: &&CronJob| {
         let succeeded = job.status.as_ref().and_then(|status| status.last_successful_time.as_ref());
-        succeeded.or(job.metadata.creation_timestamp.as_ref()).is_some_and(|since| now.duration_since(since.0) > FAILING)
+        succeeded.or(job.metadata.creation_timestamp.as_ref()).is_some_and(|since| now.duration_since(since.0) > WARN_AFTER)
     };
-    let why = match (deadline(database)?, seen.disposers.own(database).next()) {
-        (Err(why), _) => why,
+    let reason = match (deadline(database)?, observed.disposers.jobs_of(database).next()) {
+        (Err(reason), _) => reason,
         (Ok(_), None) => "it starts when a primary runs with a backup repository".to_owned(),
         (Ok(_), Some(_)) => {
-            let job = seen.disposers.own(database).find(is_failing)?.name_any();
-            format!("CronJob {job} has not succeeded for {FAILING:#}: see kubectl logs -l {LABEL}={}", name(database))
+            let job = observed.disposers.jobs_of(database).find(is_failing)?.name_any();
+            format!("CronJob {job} has not succeeded for {WARN_AFTER:#}: see kubectl logs -l {LABEL}={}", name(database))
         }
     };
-    Some(format!("backup.disposeAfter is not enforced: {why}"))
+    Some(format!("backup.disposeAfter is not enforced: {reason}"))
 }
 
 fn arguments(days: u32) -> Value {
@@ -136,16 +139,16 @@ fn with_deadline(database: &Database, job: &CronJob, days: u32) -> Option<Object
 fn cron_job(database: &Database, job: String, cluster_id: &str, mut pod: Value, days: u32) -> Object {
     pod["containers"][0]["args"] = arguments(days);
     // Some clouds grant an identity by the pod's labels or annotations. A mesh's proxy would keep the Job from ending.
-    let mut metadata = database.spec.pod.as_ref().map(|own| own["metadata"].clone()).unwrap_or_default();
+    let mut metadata = database.spec.pod.as_ref().map(|custom| custom["metadata"].clone()).unwrap_or_default();
     let labels = json!({ LABEL: name(database), "sidecar.istio.io/inject": "false" });
     json_patch::merge(&mut metadata, &json!({ "labels": labels, "annotations": { "linkerd.io/inject": "disabled" } }));
-    crate::database::service_account::mark(&database.spec, &mut metadata);
+    crate::database::service_account::annotate_pod(&database.spec, &mut metadata);
     let minute = job.bytes().map(u32::from).sum::<u32>() % 60;
     let mut body = json!({
         "apiVersion": Kind::CronJob.api_version(), "kind": Kind::CronJob.as_str(),
         "metadata": {
             "name": job, "namespace": database.metadata.namespace,
-            "labels": { names::MANAGED_BY: MAKER, LABEL: name(database) },
+            "labels": { names::MANAGED_BY: MANAGER, LABEL: name(database) },
             "annotations": { DATABASE_UID: database.metadata.uid, CLUSTER_ID: cluster_id },
         },
         "spec": {
@@ -156,7 +159,7 @@ fn cron_job(database: &Database, job: String, cluster_id: &str, mut pod: Value, 
             },
         },
     });
-    body["metadata"]["annotations"][MADE_OF] = json!(print(&body.to_string()));
+    body["metadata"]["annotations"][SPEC_HASH] = json!(fingerprint(&body.to_string()));
     Object { kind: Kind::CronJob, name: job, body }
 }
 
@@ -172,24 +175,24 @@ mod tests {
         serde_json::from_value(json!({ "metadata": { "name": "shop", "uid": uid }, "spec": spec })).unwrap()
     }
 
-    /// The Database `first` has a CronJob of 90 days for the cluster `a`. Now `running` answers.
+    /// The Database `first` has a 90-day CronJob for the cluster `a`. `running` is the cluster ID that is reported now.
     fn scheduled(running: Option<&str>) -> ObservedState {
-        let seen = |jobs, id: Option<&str>| {
-            let wanted = id.map(|_| ("s3://b/prod".to_owned(), json!({ "containers": [{ "name": "dispose" }] })));
+        let observed = |jobs, id: Option<&str>| {
+            let desired = id.map(|_| ("s3://b/prod".to_owned(), json!({ "containers": [{ "name": "dispose" }] })));
             ObservedState {
-                disposers: Disposers { jobs, cluster_id: id.map(str::to_owned), wanted, unmarked: Vec::new() },
+                disposers: Disposers { jobs, cluster_id: id.map(str::to_owned), desired, unmarked: Vec::new() },
                 ..ObservedState::default()
             }
         };
-        let first = steps(&database("first", Some("90d")), &seen(Vec::new(), Some("a")), NOW);
+        let first = steps(&database("first", Some("90d")), &observed(Vec::new(), Some("a")), NOW);
         let [Step::ScheduleDisposal(job)] = &first[..] else { panic!("{first:?}") };
-        seen(vec![serde_json::from_value(job.body.clone()).unwrap()], running)
+        observed(vec![serde_json::from_value(job.body.clone()).unwrap()], running)
     }
 
     #[test]
     fn the_cron_job_follows_the_deadline_also_while_the_database_is_stopped() {
-        for seen in [Some("a"), None].map(scheduled) {
-            let with = |deadline| steps(&database("first", deadline), &seen, NOW);
+        for observed in [Some("a"), None].map(scheduled) {
+            let with = |deadline| steps(&database("first", deadline), &observed, NOW);
             assert_eq!(with(Some("90d")), []);
             assert!(matches!(&with(Some("99d"))[..], [Step::ScheduleDisposal(job)] if job.body.to_string().contains("=99d")));
             assert!([None, Some("30d")].map(with).iter().all(|steps| matches!(steps[..], [Step::EndDisposal(_)])));
@@ -197,22 +200,22 @@ mod tests {
     }
 
     #[test]
-    fn a_new_database_of_the_name_decides_only_for_its_own_cluster() {
+    fn recreated_database_manages_only_the_cron_jobs_of_its_own_cluster() {
         let ended = [Some("a"), Some("b"), None].map(|id| steps(&database("second", None), &scheduled(id), NOW).len());
         assert_eq!(ended, [1, 0, 0]);
     }
 
     #[test]
-    fn a_stopped_database_does_not_list_what_is_past_the_deadline() {
+    fn stopped_database_drops_backups_past_the_deadline() {
         let (mut stopped, days) = (database("first", Some("90d")), ["1970-01-02T00:00:00Z", "1970-02-01T00:00:00Z"]);
         stopped.spec.running = false;
         let records = days.map(|at| Backup {
             status: Some(BackupState { at: at.to_owned(), ..BackupState::default() }),
             ..Backup::new(at, BackupSpec::default())
         });
-        let seen = ObservedState { records: records.to_vec(), ..scheduled(None) };
-        assert_eq!(steps(&stopped, &seen, NOW), [Step::Forget(days[0].to_owned())]);
+        let observed = ObservedState { records: records.to_vec(), ..scheduled(None) };
+        assert_eq!(steps(&stopped, &observed, NOW), [Step::Forget(days[0].to_owned())]);
         let window = Recovery { earliest: days[0].to_owned(), ..Recovery::default() };
-        assert_eq!(remaining(&stopped, &seen, window, NOW).unwrap().earliest, days[1]);
+        assert_eq!(remaining(&stopped, &observed, window, NOW).unwrap().earliest, days[1]);
     }
 }

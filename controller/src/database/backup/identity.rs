@@ -10,7 +10,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::schedule::ASKED_BY;
+use super::schedule::SCHEDULED_BY;
 use super::{Backup, BackupState, Method};
 use crate::database::kind::Database;
 use crate::database::plan::Step;
@@ -47,8 +47,8 @@ pub(crate) fn is_recreated(backup: &Backup) -> bool {
     recorded(backup).is_some_and(|identity| Some(identity.uid) != backup.uid())
 }
 
-/// Gives a recreated object its status and creation time again, in memory.
-pub(crate) fn recall(backup: &mut Backup) {
+/// Restores the status and creation time of a recreated object, in memory.
+pub(crate) fn recover(backup: &mut Backup) {
     readiness::strip(backup);
     if let Some(identity) = recorded(backup) {
         backup.status.get_or_insert(identity.status);
@@ -56,11 +56,11 @@ pub(crate) fn recall(backup: &mut Backup) {
     }
 }
 
-/// Recalls the identity of one of `database`'s backups. Returns the steps that bring the stored object up to date.
+/// Recovers the identity of one of `database`'s backups. Returns the steps that bring the stored object up to date.
 pub(crate) fn reconcile(database: &Database, backup: &mut Backup) -> Vec<Step> {
     readiness::strip(backup);
     let has_lost_status = backup.status.is_none();
-    recall(backup);
+    recover(backup);
     let (name, status) = (backup.name_any(), backup.state());
     if status.at.is_empty() || backup.metadata.deletion_timestamp.is_some() {
         return Vec::new();
@@ -88,10 +88,10 @@ fn annotations(database: &Database, backup: &Backup, has_lost_status: bool) -> B
         name: backup.name_any(),
         uid: first_uid(backup),
         created: backup.creation_timestamp(),
-        scheduled: was_scheduled || backup.annotations().get(ASKED_BY) == Some(&owner),
+        scheduled: was_scheduled || backup.annotations().get(SCHEDULED_BY) == Some(&owner),
         status: backup.state(),
     };
-    let schedule = identity.scheduled.then(|| (ASKED_BY.to_owned(), owner));
+    let schedule = identity.scheduled.then(|| (SCHEDULED_BY.to_owned(), owner));
     schedule.into_iter().chain([(ANNOTATION.to_owned(), json!(identity).to_string())]).collect()
 }
 
@@ -106,7 +106,7 @@ mod tests {
     /// A finished backup that the controller has seen, as Velero restores it.
     fn restored(method: &str) -> Backup {
         let mut backup: Backup = serde_json::from_value(json!({
-            "metadata": { "name": "before-the-upgrade", "uid": "first", "annotations": { ASKED_BY: "old" } },
+            "metadata": { "name": "before-the-upgrade", "uid": "first", "annotations": { SCHEDULED_BY: "old" } },
             "spec": { "database": "shop", "method": method },
         }))
         .unwrap();
@@ -131,7 +131,7 @@ mod tests {
         let mut backup = restored("snapshot");
         let steps = reconcile(&database("new"), &mut backup);
         assert!(steps.contains(&Step::AdoptSnapshot { backup: backup.name_any(), uid: "second".to_owned() }));
-        assert_eq!((first_uid(&backup).as_str(), backup.annotations()[ASKED_BY].as_str()), ("first", "new"));
+        assert_eq!((first_uid(&backup).as_str(), backup.annotations()[SCHEDULED_BY].as_str()), ("first", "new"));
     }
 
     #[test]

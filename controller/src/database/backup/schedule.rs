@@ -5,81 +5,78 @@ use kube::ResourceExt;
 use serde_json::json;
 
 use super::Backup;
-use super::snapshots::is_over;
+use super::snapshots::is_finished;
 use crate::cluster::objects::{Kind, Object};
 use crate::database::kind::{Database, Snapshots};
 use crate::database::observed::ObservedState;
-use crate::database::plan::{Step, server};
-use crate::database::template::MAKER;
+use crate::database::plan::{Step, running_primary};
+use crate::database::template::MANAGER;
 use crate::names;
 
-/// Annotation of such a Backup: the Database that has asked for it. Those of an earlier one of its name are nobody's to remove.
-pub(crate) const ASKED_BY: &str = "regent.dev/asked-by";
-/// The shortest time between two.
-const LEAST: SignedDuration = SignedDuration::from_mins(5);
+/// Annotation of a scheduled Backup: the UID of its Database. Snapshots of an earlier Database with that name never expire.
+pub(crate) const SCHEDULED_BY: &str = "regent.dev/asked-by";
+const MIN_INTERVAL: SignedDuration = SignedDuration::from_mins(5);
 
-/// The next one if it is due, and the end of those that are too many.
-pub(crate) fn steps(database: &Database, seen: &ObservedState, now: Timestamp) -> Vec<Step> {
-    let Some(plan) = &database.spec.snapshots else { return Vec::new() };
-    let mut steps: Vec<Step> = expired(&seen.planned, plan.keep).map(|old| Step::Forget(old.name_any())).collect();
-    let last = seen.planned.last();
-    let waits = last.is_some_and(|last| !is_over(last) && last.state().state != "Taken");
-    let made = last.and_then(|last| last.metadata.creation_timestamp.as_ref());
-    let due = made.is_none_or(|made| now.duration_since(made.0) >= plan.pause());
-    if due && !waits && seen.view.as_ref().and_then(server).is_some() {
-        steps.push(Step::Make(wish(database, plan, now)));
+/// Deletes expired snapshots, and requests the next one if it is due.
+pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestamp) -> Vec<Step> {
+    let Some(schedule) = &database.spec.snapshots else { return Vec::new() };
+    let mut steps: Vec<Step> = expired(&observed.planned, schedule.keep).map(|old| Step::Forget(old.name_any())).collect();
+    let last = observed.planned.last();
+    let is_pending = last.is_some_and(|last| !is_finished(last) && last.state().state != "Taken");
+    let created = last.and_then(|last| last.metadata.creation_timestamp.as_ref());
+    let due = created.is_none_or(|created| now.duration_since(created.0) >= schedule.interval());
+    if due && !is_pending && observed.view.as_ref().and_then(running_primary).is_some() {
+        steps.push(Step::Make(backup_request(database, schedule, now)));
     }
     steps
 }
 
-/// Why the newest one cannot be used. Nobody else asks for it, so nobody else would see.
-pub(crate) fn warning(database: &Database, seen: &ObservedState) -> Option<String> {
-    let newest = seen.planned.last().filter(|_| database.spec.snapshots.is_some())?;
+/// Why the newest scheduled snapshot is unusable. No user requested it, so the failure would otherwise go unnoticed.
+pub(crate) fn warning(database: &Database, observed: &ObservedState) -> Option<String> {
+    let newest = observed.planned.last().filter(|_| database.spec.snapshots.is_some())?;
     let state = newest.state();
     matches!(state.state.as_str(), "Failed" | "Waiting").then(|| format!("the snapshot {}: {}", newest.name_any(), state.says))
 }
 
-/// Of `planned`, the oldest first: those that work beyond the newest `keep`, those that nobody could try out if there are as many newer ones,
-/// and those that failed, but for the last one if none works since.
-fn expired(planned: &[Backup], keep: i32) -> impl Iterator<Item = &Backup> {
-    let (mut usable, mut good, mut told) = (0, 0, false);
-    planned.iter().rev().filter(move |backup| match backup.state().state.as_str() {
+/// `scheduled` is sorted oldest first. Verified snapshots expire beyond the newest `keep`, and unverified ones once `keep` newer
+/// ones are usable. Failed ones expire, except the latest if none was verified since.
+fn expired(scheduled: &[Backup], keep: i32) -> impl Iterator<Item = &Backup> {
+    let (mut usable, mut verified, mut superseded) = (0, 0, false);
+    scheduled.iter().rev().filter(move |backup| match backup.state().state.as_str() {
         "Verified" => {
-            (usable, good, told) = (usable + 1, good + 1, true);
-            good > keep.max(1)
+            (usable, verified, superseded) = (usable + 1, verified + 1, true);
+            verified > keep.max(1)
         }
         "Taken" | "Ready" => {
             usable += 1;
             usable > keep.max(1)
         }
-        "Failed" => std::mem::replace(&mut told, true),
+        "Failed" => std::mem::replace(&mut superseded, true),
         _ => false,
     })
 }
 
-/// It has no owner: snapshots outlive the database that they are of.
-fn wish(database: &Database, plan: &Snapshots, now: Timestamp) -> Object {
-    let own = database.name_any();
-    let name = format!("{own}-{}", now.strftime("%Y%m%dt%H%M%Sz"));
+/// The `Backup` has no owner, because snapshots outlive their database.
+fn backup_request(database: &Database, schedule: &Snapshots, now: Timestamp) -> Object {
+    let cluster = database.name_any();
+    let name = format!("{cluster}-{}", now.strftime("%Y%m%dt%H%M%Sz"));
     let mut body = json!({
         "apiVersion": Kind::Backup.api_version(), "kind": Kind::Backup.as_str(),
         "metadata": {
             "name": name, "namespace": database.metadata.namespace,
-            "labels": { names::MANAGED_BY: MAKER, names::CLUSTER: own }, "annotations": { ASKED_BY: database.metadata.uid },
+            "labels": { names::MANAGED_BY: MANAGER, names::CLUSTER: cluster }, "annotations": { SCHEDULED_BY: database.metadata.uid },
         },
-        "spec": { "database": own, "method": "snapshot" },
+        "spec": { "database": cluster, "method": "snapshot" },
     });
-    if let Some(class) = &plan.class {
+    if let Some(class) = &schedule.class {
         body["spec"]["snapshotClass"] = json!(class);
     }
     Object { kind: Kind::Backup, name, body }
 }
 
-// === impl Snapshots ===
-
 impl Snapshots {
-    fn pause(&self) -> SignedDuration {
-        regent_sys::duration::parse(&self.every).and_then(|every| every.try_into().ok()).unwrap_or(LEAST).max(LEAST)
+    fn interval(&self) -> SignedDuration {
+        regent_sys::duration::parse(&self.every).and_then(|every| every.try_into().ok()).unwrap_or(MIN_INTERVAL).max(MIN_INTERVAL)
     }
 }
 
@@ -92,45 +89,45 @@ mod tests {
 
     const NOW: &str = "2026-01-02T12:00:00Z";
 
-    /// What follows two hours after the last of these, in words.
-    fn follows(every: &str, states: &str) -> String {
+    /// Summarizes the steps planned two hours after the last of the snapshots in `states`.
+    fn next_steps(every: &str, states: &str) -> String {
         let states: Vec<&str> = states.split_whitespace().collect();
         let database = database(json!({ "engine": "mysql", "snapshots": { "every": every, "keep": 2 } }));
-        let mut seen = healthy(&database);
+        let mut observed = healthy(&database);
         let now: Timestamp = NOW.parse().unwrap();
-        let made = states.iter().enumerate().map(|(number, state)| {
+        let backups = states.iter().enumerate().map(|(number, state)| {
             let mut backup = Backup::new(&number.to_string(), BackupSpec::default());
             backup.status = Some(BackupState { state: (*state).to_owned(), ..BackupState::default() });
             let time = now - SignedDuration::from_hours(2 * i64::try_from(states.len() - number).unwrap());
             backup.metadata.creation_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(time));
             backup
         });
-        seen.planned = made.collect();
-        let words = steps(&database, &seen, now).into_iter().map(|step| match step {
+        observed.planned = backups.collect();
+        let summaries = steps(&database, &observed, now).into_iter().map(|step| match step {
             Step::Make(object) => object.name,
             Step::Forget(name) => format!("-{name}"),
             other => format!("{other:?}"),
         });
-        words.collect::<Vec<_>>().join(" ")
+        summaries.collect::<Vec<_>>().join(" ")
     }
 
     #[test]
-    fn a_schedule_that_takes_none_is_told_by_its_database() {
+    fn failing_snapshot_schedule_is_reported_in_the_database_status() {
         let database = database(json!({ "engine": "postgres", "snapshots": { "every": "6h" } }));
-        let says = |state: &str| {
+        let message = |state: &str| {
             let mut backup = Backup::new("noon", BackupSpec::default());
             backup.status = Some(BackupState { state: state.to_owned(), says: "no class".to_owned(), ..BackupState::default() });
-            let seen = ObservedState { planned: vec![backup], ..healthy(&database) };
-            plan(&database, &seen, NOW).status.says
+            let observed = ObservedState { planned: vec![backup], ..healthy(&database) };
+            plan(&database, &observed, NOW).status.says
         };
         assert_eq!(
-            ["Failed", "Waiting", "Making", "Verified"].map(says),
+            ["Failed", "Waiting", "Making", "Verified"].map(message),
             ["the snapshot noon: no class", "the snapshot noon: no class", "", ""]
         );
     }
 
     #[test]
-    fn one_is_taken_when_it_is_due_and_the_newest_that_work_stay() {
+    fn snapshot_is_taken_when_due_and_the_newest_usable_ones_are_retained() {
         for (every, states, expected) in [
             ("6h", "", "shop-20260102t120000z"),
             ("2h", "Verified", "shop-20260102t120000z"),
@@ -141,7 +138,7 @@ mod tests {
             ("1d", "Failed Verified Failed", "-0"),
             ("1d", "Verified Failed Failed", "-1"),
         ] {
-            assert_eq!(follows(every, states), expected, "{every} {states}");
+            assert_eq!(next_steps(every, states), expected, "{every} {states}");
         }
     }
 }

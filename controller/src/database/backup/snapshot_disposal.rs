@@ -10,11 +10,11 @@ use k8s_openapi::api::batch::v1::CronJob;
 use kube::api::{Api, DeleteParams, ListParams, Preconditions};
 use kube::{Client, ResourceExt as _};
 
-use super::disposal::{CLUSTER_ID, DATABASE_UID, LABEL, days_of, deadline, taken};
+use super::disposal::{CLUSTER_ID, DATABASE_UID, LABEL, days_of, deadline, taken_at};
 use super::{Backup, Method};
 use crate::client::{ApiError, call};
 use crate::database::kind::Database;
-use crate::database::template::MAKER;
+use crate::database::template::MANAGER;
 use crate::names;
 
 const INTERVAL: Duration = Duration::from_secs(3600);
@@ -26,7 +26,7 @@ pub(crate) fn unmarked(database: &Database, backups: &[Backup]) -> Vec<String> {
     backups.iter().filter(is_own).filter(|backup| !backup.annotations().contains_key(CLUSTER_ID)).map(Backup::name_any).collect()
 }
 
-/// Snapshots from before this time are due. Kubernetes' clock must agree, and the CronJob must have its Database's present deadline.
+/// Snapshots before this time are due. Kubernetes' clock must agree, and the CronJob must have the current deadline.
 fn cutoff(job: &CronJob, databases: &[Database], now: Timestamp) -> Option<Timestamp> {
     let days = days_of(job).filter(|_| serde_json::json!(job.spec)["suspend"] != true)?;
     let owner = databases.iter().find(|database| database.metadata.uid.as_ref() == job.annotations().get(DATABASE_UID));
@@ -42,16 +42,16 @@ fn is_due(backup: &Backup, job: &CronJob, databases: &[Database], now: Timestamp
     backup.spec.method == Method::Snapshot
         && (job.namespace(), job.labels().get(LABEL)) == (backup.namespace(), Some(&backup.spec.database))
         && backup.annotations().get(CLUSTER_ID).is_some_and(|id| job.annotations().get(CLUSTER_ID) == Some(id))
-        && taken(backup).zip(cutoff(job, databases, now)).is_some_and(|(at, cutoff)| at < cutoff)
+        && taken_at(backup).zip(cutoff(job, databases, now)).is_some_and(|(at, cutoff)| at < cutoff)
 }
 
 /// Runs for one namespace or for all, until it is dropped.
 pub(crate) async fn run(client: Client, namespace: Option<&String>) {
     let api: Api<CronJob> = namespace.map_or_else(|| Api::all(client.clone()), |name| Api::namespaced(client.clone(), name));
-    let own = ListParams::default().labels(&format!("{}={MAKER},{LABEL}", names::MANAGED_BY));
+    let params = ListParams::default().labels(&format!("{}={MANAGER},{LABEL}", names::MANAGED_BY));
     let warn = |error: ApiError| tracing::warn!(%error, "Cannot apply the disposal deadline to snapshots");
     loop {
-        let jobs = call("list CronJobs", api.list(&own)).await.map(|jobs| jobs.items).map_err(warn).unwrap_or_default();
+        let jobs = call("list CronJobs", api.list(&params)).await.map(|jobs| jobs.items).map_err(warn).unwrap_or_default();
         let namespaces: BTreeSet<String> = jobs.iter().filter_map(CronJob::namespace).collect();
         for namespace in namespaces {
             sweep(&client, &namespace, &jobs).await.unwrap_or_else(warn);
@@ -66,8 +66,8 @@ async fn sweep(client: &Client, namespace: &str, jobs: &[CronJob]) -> Result<(),
     for backup in call("list Backups", backups.list(&all)).await? {
         if jobs.iter().any(|job| is_due(&backup, job, &databases, Timestamp::now())) {
             let name = backup.name_any();
-            let same = DeleteParams::background().preconditions(Preconditions { uid: backup.uid(), resource_version: None });
-            call(format!("delete Backup {namespace}/{name}"), backups.delete(&name, &same)).await?;
+            let params = DeleteParams::background().preconditions(Preconditions { uid: backup.uid(), resource_version: None });
+            call(format!("delete Backup {namespace}/{name}"), backups.delete(&name, &params)).await?;
             tracing::info!(namespace, name, taken = backup.state().at, "Deleted a snapshot at its disposal deadline");
         }
     }
@@ -81,11 +81,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_is_due_only_if_its_own_present_deadline_has_passed_by_both_clocks() {
+    fn snapshot_is_due_only_if_its_current_deadline_has_passed_on_both_clocks() {
         let metadata = json!({ "uid": "u", "labels": { LABEL: "shop" }, "annotations": { CLUSTER_ID: "a", DATABASE_UID: "u" } });
         let pod = json!({ "spec": { "containers": [{ "args": ["--older-than=90d"] }] } });
         let job = json!({ "suspend": false, "jobTemplate": { "spec": { "template": pod } } });
-        let world = json!([
+        let inputs = json!([
             { "metadata": metadata, "spec": { "database": "shop", "method": "snapshot" }, "status": { "at": "2026-01-01T00:00:00Z" } },
             { "metadata": metadata, "spec": job, "status": { "lastScheduleTime": "2026-04-02T00:00:00Z" } },
             [{ "metadata": metadata, "spec": { "engine": "mysql", "backup": { "keep": "3m", "disposeAfter": "90d" } } }],
@@ -101,9 +101,9 @@ mod tests {
             ("/2/0/spec/backup/disposeAfter", Value::Null, false),
             ("/3", json!("2026-03-31T00:00:00Z"), false),
         ] {
-            let mut world = world.clone();
-            *world.pointer_mut(field).unwrap() = value;
-            let (backup, job, databases, now): (_, _, Vec<Database>, _) = from_value(world).unwrap();
+            let mut inputs = inputs.clone();
+            *inputs.pointer_mut(field).unwrap() = value;
+            let (backup, job, databases, now): (_, _, Vec<Database>, _) = from_value(inputs).unwrap();
             assert_eq!(is_due(&backup, &job, &databases, now), expected, "{field}");
         }
     }

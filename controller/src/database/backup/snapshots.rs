@@ -1,7 +1,7 @@
-//! Snapshots of volumes, which the storage makes for objects of kind `Backup`.
+//! Volume snapshots for `Backup` objects.
 //!
 //! ```text
-//!   request ─► a member marks its volume ─► VolumeSnapshot: cut, stored ─► Taken ─► a pod starts a copy, reads and writes ─► Verified, or Failed
+//!   request ─► snapshot barrier ─► VolumeSnapshot taken, saved ─► Taken ─► a Job tests a copy ─► Verified or Failed
 //! ```
 //!
 //! All state is in these objects, so any later reconcile can resume.
@@ -16,163 +16,156 @@ use kube::api::DynamicObject;
 use regent_core::versions::Version;
 use serde_json::{Value, json};
 
-use super::catalog::{healthy_replicas, maker, note};
+use super::catalog::{backup_pod, healthy_replicas, status_step};
 use super::{Backup, BackupState, identity};
 use crate::cluster::members::{Member, View};
 use crate::cluster::objects::{Kind, Object};
+pub use crate::compat::database_backup_snapshots::*;
 use crate::database::kind::Database;
 use crate::database::observed::ObservedState;
-use crate::database::plan::{SOON, Step};
-use crate::database::restore::origin::series;
-use crate::database::template::MAKER;
+use crate::database::plan::{FAST_REQUEUE, Step};
+use crate::database::restore::origin::tag_for_data;
+use crate::database::template::MANAGER;
 use crate::names;
 
-/// The storage has not begun a snapshot after this long, and the marks on the volume end.
-const GIVEN_UP: SignedDuration = SignedDuration::from_mins(5);
-/// Reading everything may take long, s.
-const LONGEST_TRIAL: u32 = 12 * 3600;
-/// Annotation of a VolumeSnapshot: the tag of the servers' image then. They may be upgraded before somebody begins with it.
+/// A snapshot fails if the storage has not started it after this long. The snapshot barrier expires then.
+const START_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
+/// Verification reads all data, which can be slow.
+const VERIFY_TIMEOUT_S: u32 = 12 * 3600;
+/// Annotation of a VolumeSnapshot: the server image tag at that time. The database may be upgraded before a restore.
 const VERSION: &str = "regent.dev/version";
-/// The next look while one is being cut.
-const AT_ONCE: Duration = Duration::from_secs(1);
+/// Requeue delay while a snapshot is being taken.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A snapshot that is asked for, and not finished.
+/// A requested snapshot that has not finished.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Wish {
-    /// The object that asks for it.
+pub struct PendingSnapshot {
     pub backup: Backup,
-    /// Its VolumeSnapshot, or why that cannot be seen.
-    pub volume: Result<Option<Taken>, String>,
-    /// Whether a copy of it works.
-    pub trial: Trial,
+    /// Its VolumeSnapshot, or the error from reading it.
+    pub volume: Result<Option<SnapshotInfo>, String>,
+    /// The state of its verification.
+    pub trial: Verification,
 }
 
-/// What a VolumeSnapshot says.
+/// The observed state of a VolumeSnapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Taken {
-    /// Somebody else made it.
+pub struct SnapshotInfo {
+    /// It was not created for this Backup.
     pub foreign: bool,
-    /// When it was asked for.
+    /// When the object was created.
     pub made: Timestamp,
-    /// The instant that it holds, RFC 3339.
+    /// The point in time of its data, RFC 3339. `None` until it is taken.
     pub cut: Option<String>,
-    /// Whether volumes can be made of it.
+    /// Whether volumes can be created from it.
     pub ready: bool,
-    /// The least size of these.
+    /// The minimum size of a volume created from it.
     pub size: String,
-    /// What went wrong last.
+    /// The last error.
     pub error: String,
-    /// Version of the servers then; empty where nobody has written it down.
+    /// The server version at that time; empty if not recorded.
     pub version: String,
 }
 
-/// The pod that tries a snapshot out.
+/// The state of the Job that verifies a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Trial {
-    /// There is none.
+pub enum Verification {
+    /// There is no Job.
     #[default]
     None,
-    /// It has not ended; with what keeps it from running.
+    /// The Job has not finished. Contains what blocks its pod, if anything.
     Runs(String),
-    /// The copy was started, read, and written to.
+    /// A server was started on the copy, and could read and write.
     Good,
-    /// It was not; in its last words.
+    /// Verification failed, with this last line of output.
     Bad(String),
-    /// Nobody knows: it was killed, or found no room.
+    /// Inconclusive: the pod was killed or lacked resources.
     Untold(String),
 }
 
-/// What is to be done for a snapshot.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Order {
-    /// Have a member mark its volume, and the storage take a snapshot of it.
+pub enum SnapshotStep {
+    /// Starts the snapshot barrier on a member, and creates the VolumeSnapshot.
     Cut {
-        /// The object that asks for it.
         backup: String,
-        /// Its identity.
+        /// The Backup's first UID.
         id: String,
-        /// The member's pod.
         pod: String,
         /// RFC 3339.
         now: String,
-        /// What asks the storage.
+        /// The VolumeSnapshot to create.
         snapshot: Object,
     },
-    /// The member need not mark its volume any more.
+    /// Ends the snapshot barrier.
     End {
-        /// As before.
+        /// The Backup's first UID.
         id: String,
-        /// The member's pod.
         pod: String,
     },
-    /// Have a copy tried out, by a pod that is made like another.
+    /// Starts the Job that verifies a copy of the snapshot.
     TryOut {
-        /// The object that asks for it.
         backup: String,
-        /// Its identity.
+        /// The Backup's first UID.
         id: String,
-        /// The other pod.
+        /// The member's pod that the Job's pod is modelled on.
         pod: String,
         /// Specification of the copy's claim.
         claim: Value,
-        /// What the object says then.
+        /// The Backup's next status.
         state: BackupState,
     },
 }
 
-/// What is to be done for all that are asked for. One is cut at a time.
-pub(crate) fn steps(database: &Database, seen: &ObservedState, now: Timestamp) -> Vec<Step> {
-    let mut busy = seen.snapshots.iter().any(Wish::is_being_cut);
+/// The steps for all pending snapshots. Only one is taken at a time.
+pub(crate) fn steps(database: &Database, observed: &ObservedState, now: Timestamp) -> Vec<Step> {
+    let mut busy = observed.snapshots.iter().any(PendingSnapshot::is_being_taken);
     let mut steps = Vec::new();
-    for wish in &seen.snapshots {
-        let next = wish.next(database, seen, busy, now);
-        busy |= next.iter().any(|step| matches!(step, Step::Snapshot(Order::Cut { .. })));
+    for pending in &observed.snapshots {
+        let next = pending.next_steps(database, observed, busy, now);
+        busy |= next.iter().any(|step| matches!(step, Step::Snapshot(SnapshotStep::Cut { .. })));
         steps.extend(next);
     }
     steps
 }
 
-/// The longest pause before the next look.
-pub(crate) fn pause(seen: &ObservedState) -> Duration {
-    let waits = |wish: &Wish| matches!(&wish.volume, Ok(Some(volume)) if !volume.foreign);
+pub(crate) fn max_requeue(observed: &ObservedState) -> Duration {
+    let has_started = |pending: &PendingSnapshot| matches!(&pending.volume, Ok(Some(volume)) if !volume.foreign);
     match () {
-        () if seen.snapshots.iter().any(Wish::is_being_cut) => AT_ONCE,
-        () if seen.snapshots.iter().any(waits) => SOON,
+        () if observed.snapshots.iter().any(PendingSnapshot::is_being_taken) => POLL_INTERVAL,
+        () if observed.snapshots.iter().any(has_started) => FAST_REQUEUE,
         () => Duration::MAX,
     }
 }
 
-/// Whose volume is taken: it must hold what was acknowledged before the wish, so the replica that lags least, by whole seconds.
-fn freshest(view: &View) -> Option<&str> {
+/// The pod to snapshot. It must have all writes acknowledged before the request, so this picks the replica with the least lag, in
+/// whole seconds.
+fn snapshot_pod(view: &View) -> Option<&str> {
     let seconds = |member: &Member| member.lag_ms.unwrap_or(0) / 1000;
     let best = healthy_replicas(view).max_by_key(|member| (Reverse(seconds(member)), &member.name));
-    best.map(|member| member.name.as_str()).or_else(|| maker(view))
+    best.map(|member| member.name.as_str()).or_else(|| backup_pod(view))
 }
 
-/// Whether nothing more will become of it.
-pub(crate) fn is_over(backup: &Backup) -> bool {
+pub(crate) fn is_finished(backup: &Backup) -> bool {
     matches!(backup.state().state.as_str(), "Verified" | "Ready" | "Failed")
 }
 
-/// Name of the Job that tries out the snapshot `id`.
-pub(crate) fn check(id: &str) -> String {
+pub(crate) fn verify_job_name(id: &str) -> String {
     format!("regent-check-{id}")
 }
 
-/// That Job, by the template of its pod. It goes by itself.
-pub(crate) fn job(namespace: &str, id: &str, template: &Value) -> Object {
-    let name = check(id);
+/// The Job that verifies the snapshot `id`. Kubernetes deletes it after it finishes.
+pub(crate) fn verify_job(namespace: &str, id: &str, template: &Value) -> Object {
+    let name = verify_job_name(id);
     let body = json!({
         "apiVersion": Kind::Job.api_version(), "kind": Kind::Job.as_str(),
-        "metadata": { "name": name, "namespace": namespace, "labels": { names::MANAGED_BY: MAKER } },
+        "metadata": { "name": name, "namespace": namespace, "labels": { names::MANAGED_BY: MANAGER } },
         "spec": {
-            "backoffLimit": 1, "activeDeadlineSeconds": LONGEST_TRIAL, "ttlSecondsAfterFinished": 3600, "template": template,
+            "backoffLimit": 1, "activeDeadlineSeconds": VERIFY_TIMEOUT_S, "ttlSecondsAfterFinished": 3600, "template": template,
         },
     });
     Object { kind: Kind::Job, name, body }
 }
 
-/// A claim for a volume that is made of a snapshot.
+/// The claim spec for a volume created from a snapshot.
 pub(crate) fn claim(snapshot: &str, size: &str, class: Option<&str>) -> Value {
     let mut claim = json!({
         "accessModes": ["ReadWriteOnce"],
@@ -185,7 +178,7 @@ pub(crate) fn claim(snapshot: &str, size: &str, class: Option<&str>) -> Value {
     claim
 }
 
-/// Makes a snapshot go with its `Backup`.
+/// An owner reference, so that a snapshot is deleted with its `Backup`.
 pub(crate) fn owned_by(backup: &str, uid: &str) -> OwnerReference {
     OwnerReference {
         api_version: Kind::Backup.api_version().to_owned(),
@@ -197,7 +190,7 @@ pub(crate) fn owned_by(backup: &str, uid: &str) -> OwnerReference {
     }
 }
 
-/// What asks the storage for a snapshot of the volume of `pod`, whose server is of `version`. It goes with `backup`.
+/// A VolumeSnapshot of the volume of `pod`, whose server has `version`. `backup` owns it.
 fn snapshot(backup: &Backup, pod: &str, version: &str) -> Object {
     let name = backup.name_any();
     let owner = owned_by(&name, &backup.uid().unwrap_or_default());
@@ -205,7 +198,7 @@ fn snapshot(backup: &Backup, pod: &str, version: &str) -> Object {
         "apiVersion": Kind::VolumeSnapshot.api_version(), "kind": Kind::VolumeSnapshot.as_str(),
         "metadata": {
             "name": name, "namespace": backup.metadata.namespace, "ownerReferences": [owner],
-            "labels": { names::MANAGED_BY: MAKER, names::CLUSTER: backup.spec.database }, "annotations": { VERSION: version },
+            "labels": { names::MANAGED_BY: MANAGER, names::CLUSTER: backup.spec.database }, "annotations": { VERSION: version },
         },
         "spec": { "source": { "persistentVolumeClaimName": format!("data-{pod}") } },
     });
@@ -220,105 +213,103 @@ pub(crate) fn is_orphan(snapshot: &DynamicObject) -> bool {
     snapshot.owner_references().is_empty() && snapshot.annotations().contains_key(VERSION)
 }
 
-// === impl Wish ===
-
-impl Wish {
-    fn is_being_cut(&self) -> bool {
+impl PendingSnapshot {
+    fn is_being_taken(&self) -> bool {
         matches!(&self.volume, Ok(Some(volume)) if volume.cut.is_none() && !volume.foreign)
     }
 
-    fn next(&self, database: &Database, seen: &ObservedState, busy: bool, now: Timestamp) -> Vec<Step> {
+    fn next_steps(&self, database: &Database, observed: &ObservedState, busy: bool, now: Timestamp) -> Vec<Step> {
         let (backup, name, before) = (&self.backup, self.backup.name_any(), self.backup.state());
         let id = identity::first_uid(backup);
-        let is = |state: &str, says: &str| {
-            let state = BackupState { state: state.to_owned(), says: says.to_owned(), ..before.clone() };
-            note(backup, state).into_iter().collect::<Vec<Step>>()
+        let report = |state: &str, message: &str| {
+            let state = BackupState { state: state.to_owned(), says: message.to_owned(), ..before.clone() };
+            status_step(backup, state).into_iter().collect::<Vec<Step>>()
         };
-        let member = seen.view.as_ref().and_then(freshest).map(str::to_owned);
+        let member = observed.view.as_ref().and_then(snapshot_pod).map(str::to_owned);
         let volume = match &self.volume {
             Ok(Some(volume)) if volume.foreign => {
-                return is(
+                return report(
                     "Failed",
                     &format!("VolumeSnapshot {name} exists and was not created for this Backup: choose another name"),
                 );
             }
             Ok(Some(volume)) => volume,
-            Ok(None) if !before.at.is_empty() => return is("Failed", "its VolumeSnapshot is gone: create another Backup"),
-            Ok(None) if busy => return is("Waiting", "another snapshot is being taken"),
+            Ok(None) if !before.at.is_empty() => return report("Failed", "its VolumeSnapshot is gone: create another Backup"),
+            Ok(None) if busy => return report("Waiting", "another snapshot is being taken"),
             Ok(None) => {
-                let Some(pod) = member else { return is("Waiting", "there is no primary") };
-                let tag = seen.set.as_ref().map(|set| set.version.clone()).unwrap_or_default();
-                // During an upgrade not all have what the next pods get.
-                let own = seen.view.iter().flat_map(|view| &view.members).find(|member| member.name == pod);
-                let version = series(database.spec.engine, tag, own.and_then(|own| Version::of(&own.version)));
+                let Some(pod) = member else { return report("Waiting", "there is no primary") };
+                let tag = observed.set.as_ref().map(|set| set.version.clone()).unwrap_or_default();
+                // During an upgrade, a member's version can differ from the pod template's.
+                let source = observed.view.iter().flat_map(|view| &view.members).find(|member| member.name == pod);
+                let version = tag_for_data(database.spec.engine, tag, source.and_then(|source| Version::of(&source.version)));
                 let snapshot = snapshot(backup, &pod, &version);
-                return vec![Step::Snapshot(Order::Cut { backup: name, id, pod, now: now.to_string(), snapshot })];
+                return vec![Step::Snapshot(SnapshotStep::Cut { backup: name, id, pod, now: now.to_string(), snapshot })];
             }
-            Err(why) => return is(if before.state.is_empty() { "Waiting" } else { &before.state }, why),
+            Err(reason) => return report(if before.state.is_empty() { "Waiting" } else { &before.state }, reason),
         };
-        let Some(cut) = &volume.cut else {
-            let late = now.duration_since(volume.made) > GIVEN_UP;
+        let Some(taken_at) = &volume.cut else {
+            let late = now.duration_since(volume.made) > START_TIMEOUT;
             if late && volume.error.is_empty() {
-                return is(
+                return report(
                     "Failed",
                     &format!("the storage did not start the snapshot: see kubectl describe volumesnapshot {name}"),
                 );
             }
-            return is(if late { "Failed" } else { "Making" }, &volume.error);
+            return report(if late { "Failed" } else { "Making" }, &volume.error);
         };
         if before.at.is_empty() {
             let state =
-                BackupState { state: "Making".to_owned(), at: cut.clone(), stored: volume.size.clone(), ..before.clone() };
-            let end = Step::Snapshot(Order::End { id, pod: before.by });
+                BackupState { state: "Making".to_owned(), at: taken_at.clone(), stored: volume.size.clone(), ..before.clone() };
+            let end = Step::Snapshot(SnapshotStep::End { id, pod: before.by });
             return vec![end, Step::Note { backup: name, state }];
         }
         if !volume.ready {
-            return is(
+            return report(
                 "Making",
                 if volume.error.is_empty() { "the storage has taken the snapshot and is saving it" } else { &volume.error },
             );
         }
         match (&self.trial, member) {
-            (Trial::None, None) => is("Taken", "verification starts when there is a primary"),
-            (Trial::None, Some(pod)) => {
+            (Verification::None, None) => report("Taken", "verification starts when there is a primary"),
+            (Verification::None, Some(pod)) => {
                 let claim = claim(&name, &self.size(database), database.spec.storage_class.as_deref());
-                let says = "usable; verification is running".to_owned();
-                let state = BackupState { state: "Taken".to_owned(), stored: volume.size.clone(), says, ..before.clone() };
-                vec![Step::Snapshot(Order::TryOut { backup: name, id, pod, claim, state })]
+                let message = "usable; verification is running".to_owned();
+                let state =
+                    BackupState { state: "Taken".to_owned(), stored: volume.size.clone(), says: message, ..before.clone() };
+                vec![Step::Snapshot(SnapshotStep::TryOut { backup: name, id, pod, claim, state })]
             }
-            (Trial::Runs(why), _) if why.is_empty() => is("Taken", "usable; verification is running"),
-            (Trial::Runs(why), _) => is("Taken", why),
-            (Trial::Good, _) => is("Verified", ""),
-            (Trial::Bad(why), _) => is("Failed", why),
-            (Trial::Untold(why), _) => is("Ready", &format!("usable, but could not be verified: {why}")),
+            (Verification::Runs(reason), _) if reason.is_empty() => report("Taken", "usable; verification is running"),
+            (Verification::Runs(reason), _) => report("Taken", reason),
+            (Verification::Good, _) => report("Verified", ""),
+            (Verification::Bad(reason), _) => report("Failed", reason),
+            (Verification::Untold(reason), _) => report("Ready", &format!("usable, but could not be verified: {reason}")),
         }
     }
 
-    /// Of a volume that is made of it.
+    /// The size of a volume created from the snapshot.
     fn size(&self, database: &Database) -> String {
-        let told = self.volume.iter().flatten().map(|volume| volume.size.clone()).find(|size| !size.is_empty() && size != "0");
-        told.unwrap_or_else(|| database.status.as_ref().map_or(&database.spec.storage, |status| &status.storage).clone())
+        let reported =
+            self.volume.iter().flatten().map(|volume| volume.size.clone()).find(|size| !size.is_empty() && size != "0");
+        reported.unwrap_or_else(|| database.status.as_ref().map_or(&database.spec.storage, |status| &status.storage).clone())
     }
 }
 
-// === impl Taken ===
-
-impl Taken {
-    /// What a VolumeSnapshot says that stands in the place of that of `backup`.
+impl SnapshotInfo {
+    /// Parses the VolumeSnapshot that has the name of `backup`.
     #[must_use]
-    pub fn of(backup: &Backup, found: &DynamicObject) -> Self {
-        let status = &found.data["status"];
+    pub fn of(backup: &Backup, object: &DynamicObject) -> Self {
+        let status = &object.data["status"];
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let owners = found.metadata.owner_references.as_deref().unwrap_or_default();
+        let owners = object.metadata.owner_references.as_deref().unwrap_or_default();
         let is_owned = owners.iter().any(|owner| Some(&owner.uid) == backup.metadata.uid.as_ref());
         Self {
-            foreign: !(is_owned || (identity::is_recreated(backup) && is_orphan(found))),
-            made: found.metadata.creation_timestamp.as_ref().map_or(Timestamp::UNIX_EPOCH, |made| made.0),
+            foreign: !(is_owned || (identity::is_recreated(backup) && is_orphan(object))),
+            made: object.metadata.creation_timestamp.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0),
             cut: status["creationTime"].as_str().map(str::to_owned),
             ready: status["readyToUse"] == true,
             size: text(&status["restoreSize"]),
             error: text(&status["error"]["message"]),
-            version: found.annotations().get(VERSION).cloned().unwrap_or_default(),
+            version: object.annotations().get(VERSION).cloned().unwrap_or_default(),
         }
     }
 }

@@ -23,12 +23,12 @@ pub struct Scratch {
 
 /// The pod's volumes. `from` is the claim that the database bootstraps from.
 pub(crate) fn of_pod(database: &Database, from: Option<&String>) -> Vec<Value> {
-    let own = database.saves().and_then(|backup| backup.claim.as_ref());
+    let repo = database.backup_config().and_then(|backup| backup.claim.as_ref());
     // The kubelet cannot mount one claim under two volume names.
-    let claims = [(REPOSITORY_VOLUME, own), (FROM_VOLUME, from.filter(|_| from != own))].into_iter();
+    let claims = [(REPOSITORY_VOLUME, repo), (FROM_VOLUME, from.filter(|_| from != repo))].into_iter();
     let claims =
         claims.filter_map(|(name, claim)| Some(json!({ "name": name, "persistentVolumeClaim": { "claimName": claim? } })));
-    let scratch = database.saves().and_then(|backup| backup.scratch.as_ref()).map(|scratch| {
+    let scratch = database.backup_config().and_then(|backup| backup.scratch.as_ref()).map(|scratch| {
         let spec = claim(&scratch.storage, scratch.storage_class.as_ref().or(database.spec.storage_class.as_ref()));
         json!({ "name": SCRATCH, "ephemeral": { "volumeClaimTemplate": { "spec": spec } } })
     });

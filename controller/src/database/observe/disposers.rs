@@ -7,33 +7,33 @@ use kube::api::ListParams;
 use regent_client::Request;
 use serde_json::Value;
 
-use super::{Looker, Reach};
+use super::{AgentClient, Observer};
 use crate::client::ApiError;
 use crate::cluster::agents::CALL_TIMEOUT;
 use crate::database::backup::disposal::{Disposers, LABEL, deadline};
-use crate::database::template::MAKER;
+use crate::database::template::MANAGER;
 use crate::{inject, names};
 
-impl Looker<'_> {
-    pub(super) async fn disposers(&self, primary: Option<&Pod>, reach: &Reach) -> Result<Disposers, ApiError> {
+impl Observer<'_> {
+    pub(super) async fn disposers(&self, primary: Option<&Pod>, agents: &AgentClient) -> Result<Disposers, ApiError> {
         let (name, has_deadline) = (self.database.name_any(), deadline(self.database).is_some());
-        let of_it = ListParams::default().labels(&format!("{}={MAKER},{LABEL}={name}", names::MANAGED_BY));
-        let jobs = match self.list::<CronJob>(&of_it).await {
-            // The role of an earlier chart lacks this right, and cannot have created a CronJob.
+        let params = ListParams::default().labels(&format!("{}={MANAGER},{LABEL}={name}", names::MANAGED_BY));
+        let jobs = match self.list::<CronJob>(&params).await {
+            // The role of an earlier chart lacks this permission, and cannot have created a CronJob.
             Err(error) if error.code() == Some(403) => Vec::new(),
             jobs => jobs?,
         };
         // A terminating pod may be that of a deleted Database of this name.
         let primary = primary.filter(|pod| pod.metadata.deletion_timestamp.is_none() && (has_deadline || !jobs.is_empty()));
         let Some(primary) = primary else { return Ok(Disposers { jobs, ..Disposers::default() }) };
-        let cluster_id = cluster_id(reach, &primary.name_any()).await;
-        let wanted = cluster_id.as_ref().and_then(|id| inject::disposer(primary, &name, id));
-        Ok(Disposers { jobs, cluster_id, wanted, ..Disposers::default() })
+        let cluster_id = cluster_id(agents, &primary.name_any()).await;
+        let desired = cluster_id.as_ref().and_then(|id| inject::disposer(primary, &name, id));
+        Ok(Disposers { jobs, cluster_id, desired, ..Disposers::default() })
     }
 }
 
-async fn cluster_id(reach: &Reach, pod: &str) -> Option<String> {
-    let reply = reach.send(pod, Request::get("/cluster"), CALL_TIMEOUT).await.ok()?;
+async fn cluster_id(agents: &AgentClient, pod: &str) -> Option<String> {
+    let reply = agents.send(pod, Request::get("/cluster"), CALL_TIMEOUT).await.ok()?;
     let view: Value = serde_json::from_slice(&reply.body).ok()?;
     view["cluster_id"].as_str().filter(|id| !id.is_empty()).map(str::to_owned)
 }

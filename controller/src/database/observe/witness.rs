@@ -4,13 +4,13 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 
-use super::Looker;
+use super::Observer;
 use crate::client::ApiError;
-use crate::database::observed::trouble;
+use crate::database::observed::pod_problem;
 use crate::database::witness::ObservedWitness;
 use crate::names;
 
-impl Looker<'_> {
+impl Observer<'_> {
     /// A foreign StatefulSet of that name matters only to a database that wants a witness.
     pub(super) async fn witness_set(&self, database: &str) -> Result<Option<StatefulSet>, ApiError> {
         let set = self.get::<StatefulSet>(&names::witness_set(database)).await?;
@@ -22,6 +22,6 @@ impl Looker<'_> {
     pub(super) async fn witness(&self, set: Option<StatefulSet>, pods: &[Pod]) -> Option<ObservedWitness> {
         let set = set?;
         let lacks_pod = pods.is_empty() && self.database.spec.running && self.database.spec.witness.is_some();
-        Some(ObservedWitness::of(&set, if lacks_pod { self.not_made(&set.name_any()).await } else { trouble(pods) }))
+        Some(ObservedWitness::of(&set, if lacks_pod { self.create_failure(&set.name_any()).await } else { pod_problem(pods) }))
     }
 }

@@ -8,11 +8,11 @@ use super::spec::ProxySpec;
 use super::{LABEL, name};
 use crate::cluster::objects::{Kind, Object};
 use crate::cluster::secrets::PROXY_TOKEN;
-use crate::cluster::trust::AUTHORITY;
-use crate::database::connection::print;
+use crate::cluster::trust::CA_CERT;
+use crate::database::connection::fingerprint;
 use crate::database::kind::Database;
 use crate::database::plan;
-use crate::database::template::{self, MADE_OF, MAKER};
+use crate::database::template::{self, MANAGER, SPEC_HASH};
 use crate::inject::escape_added;
 use crate::names;
 
@@ -65,9 +65,9 @@ pub(super) fn deployment(database: &Database, proxy: &ProxySpec, image: &str, is
 fn pod(database: &Database, proxy: &ProxySpec, container: &Value) -> Value {
     let cluster = plan::name(database);
     let only = |key: &str| json!({ "name": format!("{cluster}-regent"), "items": [{ "key": key, "path": key }] });
-    let sources = json!([{ "configMap": only(AUTHORITY) }, { "secret": only(PROXY_TOKEN) }]);
+    let sources = json!([{ "configMap": only(CA_CERT) }, { "secret": only(PROXY_TOKEN) }]);
     let pull_secrets = database.spec.pod.as_ref().and_then(|pod| pod.pointer("/spec/imagePullSecrets"));
-    let apart = json!({ "weight": 100, "podAffinityTerm": { "topologyKey": NODE, "labelSelector": selector(database) } });
+    let spread = json!({ "weight": 100, "podAffinityTerm": { "topologyKey": NODE, "labelSelector": selector(database) } });
     json!({
         "automountServiceAccountToken": false,
         // The variables of a Service named regent-proxy would look like options.
@@ -79,7 +79,7 @@ fn pod(database: &Database, proxy: &ProxySpec, container: &Value) -> Value {
         "dnsConfig": { "options": [{ "name": "timeout", "value": "1" }, { "name": "attempts", "value": "5" }] },
         "nodeSelector": proxy.node_selector,
         "tolerations": proxy.tolerations,
-        "affinity": { "podAntiAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": [apart] } },
+        "affinity": { "podAntiAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": [spread] } },
         // Prefers nodes without members. Anti-affinity works both ways, and could push two members onto one node. A skew of 2
         // makes this count less than keeping the proxies apart.
         "topologySpreadConstraints": [{
@@ -129,7 +129,7 @@ fn arguments(database: &Database, proxy: &ProxySpec, is_ipv6: bool) -> Vec<Strin
         format!("--listen={any}:{}", database.spec.engine.port()),
         format!("--status-listen={any}:{STATUS_PORT}"),
         format!("--agent={}", agents.join(",")),
-        format!("--cacert={CREDENTIALS}/{AUTHORITY}"),
+        format!("--cacert={CREDENTIALS}/{CA_CERT}"),
         format!("--token-file={CREDENTIALS}/{PROXY_TOKEN}"),
         format!("--tls-host={service},{}", hosts.join(",")),
         "--log-format=json".to_owned(),
@@ -143,14 +143,14 @@ fn selector(database: &Database) -> Value {
 }
 
 fn labels(database: &Database) -> Value {
-    json!({ LABEL: plan::name(database), "app.kubernetes.io/name": "regent-proxy", names::MANAGED_BY: MAKER })
+    json!({ LABEL: plan::name(database), "app.kubernetes.io/name": "regent-proxy", names::MANAGED_BY: MANAGER })
 }
 
 fn object(database: &Database, kind: Kind, spec: &Value) -> Object {
     let name = name(database);
     let metadata = json!({
         "name": name, "namespace": database.metadata.namespace, "labels": labels(database),
-        "annotations": { MADE_OF: print(&spec.to_string()) }, "ownerReferences": [template::owner(database)],
+        "annotations": { SPEC_HASH: fingerprint(&spec.to_string()) }, "ownerReferences": [template::owner(database)],
     });
     let body = json!({ "apiVersion": kind.api_version(), "kind": kind.as_str(), "metadata": metadata, "spec": spec });
     Object { kind, name, body }

@@ -1,7 +1,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::database::plan::tests::{database, healthy, made_of};
+use crate::database::plan::tests::{database, healthy, spec_hash};
 
 const THURSDAY: &str = "2026-01-01T03:00:00Z";
 const SUNDAY: &str = "2026-01-04T03:00:00Z";
@@ -23,7 +23,7 @@ fn running() -> ObservedState {
 }
 
 #[test]
-fn maintenance_of_the_database_leaves_the_proxies_alone() {
+fn database_maintenance_does_not_change_the_proxies() {
     let change = json!({
         "cpu": "4", "memory": "8Gi", "storage": "1Ti", "members": 5, "version": "18", "image": "mirror/postgres",
         "settings": { "work_mem": "8MB" }, "pod": { "spec": { "nodeSelector": { "disk": "fast" } } },
@@ -32,8 +32,8 @@ fn maintenance_of_the_database_leaves_the_proxies_alone() {
 }
 
 #[test]
-fn the_proxy_leaves_the_members_alone() {
-    assert_eq!(made_of(&shop(&json!({})), &running()), made_of(&shop(&json!({ "proxy": null })), &running()));
+fn enabling_the_proxy_does_not_change_the_members() {
+    assert_eq!(spec_hash(&shop(&json!({})), &running()), spec_hash(&shop(&json!({ "proxy": null })), &running()));
 }
 
 #[test]

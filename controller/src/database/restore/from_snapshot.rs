@@ -14,44 +14,43 @@ use kube::api::DynamicObject;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::origin::{Found, Place, same_engine};
+use super::origin::{ResolvedOrigin, SourceLocation, check_engine};
 use crate::cluster::objects::{Kind, Object};
 use crate::database::backup::Backup;
-use crate::database::backup::snapshots::{Taken, claim};
+use crate::database::backup::snapshots::{SnapshotInfo, claim};
 use crate::database::kind::{Database, Engine, Origin};
 use crate::database::observed::Claim;
 use crate::database::storage::size;
-use crate::database::template::{MAKER, owner, selector};
+use crate::database::template::{MANAGER, owner, selector};
 use crate::inject::{SNAPSHOT, bytes};
 use crate::names;
 
 /// Annotation of the first member's claim.
-const BEGINS: &str = "regent.dev/begins";
-/// The log is added from so long after the cut on: when exactly that was the storage says by its own clock.
-const SURELY: SignedDuration = SignedDuration::from_secs(20);
+const ORIGIN: &str = "regent.dev/begins";
+/// A recovery target must be at least this long after the snapshot, whose time comes from the storage's own clock.
+const CLOCK_MARGIN: SignedDuration = SignedDuration::from_secs(20);
 
-/// What it says.
+/// The value of that annotation.
 #[derive(Serialize, Deserialize)]
 struct SnapshotOrigin {
-    /// The Database that it was made for.
+    /// The UID of the Database that the claim was created for.
     database: String,
-    /// What stands in the pod template.
-    place: Place,
-    /// Version of the servers whose data it has.
+    /// The source to put in the pod template.
+    #[serde(rename = "place")]
+    location: SourceLocation,
+    /// The server version of the snapshot's data.
     version: String,
 }
 
-/// What the snapshot `backup` is for `new`. `volume` is its VolumeSnapshot, and `other` the database that it is of, while there are any.
-///
-/// # Errors
-/// Why it cannot be used, and the remedy.
-pub(crate) fn found(
+/// Resolves the snapshot `backup` as the origin of `new`. `volume` is its VolumeSnapshot and `source` its database, if they still
+/// exist. An error gives the cause and the remedy.
+pub(crate) fn resolve(
     new: &Database,
     from: &Origin,
     backup: &Backup,
-    volume: Option<&Taken>,
-    other: Option<&Database>,
-) -> Result<Found, String> {
+    volume: Option<&SnapshotInfo>,
+    source: Option<&Database>,
+) -> Result<ResolvedOrigin, String> {
     let (name, state) = (backup.name_any(), backup.state());
     if state.state == "Failed" {
         return Err(format!("the snapshot {name} cannot be used: {}", state.says));
@@ -59,96 +58,99 @@ pub(crate) fn found(
     let Some(volume) = volume.filter(|volume| volume.ready && !volume.foreign) else {
         return Err(format!("the snapshot {name} is not ready yet: {}", state.says));
     };
-    other.map_or(Ok(()), |other| same_engine(new, other))?;
+    source.map_or(Ok(()), |source| check_engine(new, source))?;
     let at = from.at.as_deref().and_then(|at| at.parse::<Timestamp>().ok());
-    let cut = volume.cut.as_deref().and_then(|cut| cut.parse::<Timestamp>().ok());
-    if at.zip(cut).is_some_and(|(at, cut)| at.duration_since(cut) < SURELY) {
-        let least = SURELY.as_secs();
+    let taken_at = volume.cut.as_deref().and_then(|taken_at| taken_at.parse::<Timestamp>().ok());
+    if at.zip(taken_at).is_some_and(|(at, taken_at)| at.duration_since(taken_at) < CLOCK_MARGIN) {
+        let margin = CLOCK_MARGIN.as_secs();
         return Err(format!(
-            "the snapshot {name} was taken at {}: set `at` at least {least} s later, omit it to restore the snapshot as it is, \
+            "the snapshot {name} was taken at {}: set `at` at least {margin} s later, omit it to restore the snapshot as it is, \
              or use an older backup",
             state.at
         ));
     }
-    let place =
-        Place { store: format!("{SNAPSHOT}{}", crate::database::backup::identity::first_uid(backup)), ..Place::default() };
-    let now = other.and_then(|other| other.status.clone()).unwrap_or_default();
-    let version = if volume.version.is_empty() { now.version } else { volume.version.clone() };
-    // Not every storage tells it.
-    let storage = bytes(&volume.size).filter(|size| *size > 0).map_or(now.storage, size::written);
-    Ok(Found { place, version, storage, ..Found::default() })
+    let location = SourceLocation {
+        store: format!("{SNAPSHOT}{}", crate::database::backup::identity::first_uid(backup)),
+        ..SourceLocation::default()
+    };
+    let status = source.and_then(|source| source.status.clone()).unwrap_or_default();
+    let version = if volume.version.is_empty() { status.version } else { volume.version.clone() };
+    // Not every storage driver reports the size.
+    let storage = bytes(&volume.size).filter(|size| *size > 0).map_or(status.storage, size::quantity);
+    Ok(ResolvedOrigin { place: location, version, storage, ..ResolvedOrigin::default() })
 }
 
-/// Refuses a snapshot of the database `other` in `namespace` whose data the pods of `new` could not use: OpenShift, which is known by the
-/// `groups` of its API, gives each namespace a user of its own.
-///
-/// # Errors
-/// The remedy.
-pub(crate) fn same_user(new: &Database, namespace: &str, other: &str, groups: &APIGroupList) -> Result<(), String> {
-    let is_given = groups.groups.iter().any(|group| group.name == "security.openshift.io");
-    if !is_given || new.spec.engine != Engine::Postgres {
+/// Refuses a snapshot of the database `source` in `namespace` if the pods of `new` could not use its data. OpenShift, detected by
+/// its API `groups`, assigns each namespace its own user.
+pub(crate) fn check_user(new: &Database, namespace: &str, source: &str, groups: &APIGroupList) -> Result<(), String> {
+    let is_openshift = groups.groups.iter().any(|group| group.name == "security.openshift.io");
+    if !is_openshift || new.spec.engine != Engine::Postgres {
         return Ok(());
     }
     Err(format!(
         "OpenShift assigns each namespace its own user, and PostgreSQL does not start on another user's data: create the \
-         database in {namespace}, or set `from: {{database: {other}, namespace: {namespace}}}` to restore from its backups"
+         database in {namespace}, or set `from: {{database: {source}, namespace: {namespace}}}` to restore from its backups"
     ))
 }
 
-/// The log behind the snapshot is added, as far as `log` says.
-pub(crate) fn add(found: &mut Found, log: Found) {
-    let snapshot = std::mem::replace(&mut found.place, log.place);
-    found.place.store = format!("{}+{}", snapshot.store, found.place.store);
-    found.keys = log.keys;
+/// Adds the archived WAL or binlog to replay on the snapshot, up to the recovery target in `archive`.
+pub(crate) fn add_archive(origin: &mut ResolvedOrigin, archive: ResolvedOrigin) {
+    let snapshot = std::mem::replace(&mut origin.place, archive.place);
+    origin.place.store = format!("{}+{}", snapshot.store, origin.place.store);
+    origin.keys = archive.keys;
 }
 
-/// The claim of the first member, made of VolumeSnapshot `snapshot`. It has no owner: data outlive what asks for them.
-pub(crate) fn first(new: &Database, found: &Found, snapshot: &str) -> Object {
-    let name = name_of_first(new);
+/// The first member's claim, created from the VolumeSnapshot `snapshot`. It has no owner, so the data outlives the Database.
+pub(crate) fn first_claim(new: &Database, origin: &ResolvedOrigin, snapshot: &str) -> Object {
+    let name = first_claim_name(new);
     let database = new.uid().unwrap_or_default();
-    let begins = json!(SnapshotOrigin { database, place: found.place.clone(), version: found.version.clone() });
+    let record = json!(SnapshotOrigin { database, location: origin.place.clone(), version: origin.version.clone() });
     let body = json!({
         "apiVersion": Kind::PersistentVolumeClaim.api_version(), "kind": Kind::PersistentVolumeClaim.as_str(),
         "metadata": {
             "name": name, "namespace": new.metadata.namespace,
-            "labels": selector(&new.name_any())["matchLabels"], "annotations": { BEGINS: begins.to_string() },
+            "labels": selector(&new.name_any())["matchLabels"], "annotations": { ORIGIN: record.to_string() },
         },
-        "spec": claim(snapshot, &size::first(new, Some(found)), new.spec.storage_class.as_deref()),
+        "spec": claim(snapshot, &size::initial(new, Some(origin)), new.spec.storage_class.as_deref()),
     });
     Object { kind: Kind::PersistentVolumeClaim, name, body }
 }
 
-/// What `new` has begun with already, by the claims that there are.
-pub(crate) fn begun(new: &Database, claims: &[PersistentVolumeClaim]) -> Option<Found> {
-    let name = name_of_first(new);
+/// Reads the origin back from the first member's claim, if that was already created for `new`.
+pub(crate) fn recorded_origin(new: &Database, claims: &[PersistentVolumeClaim]) -> Option<ResolvedOrigin> {
+    let name = first_claim_name(new);
     let first = claims.iter().find(|claim| claim.name_any() == name)?;
-    let begins: SnapshotOrigin = serde_json::from_str(first.annotations().get(BEGINS)?).ok()?;
-    let storage = size::written(Claim::of(first, &new.name_any())?.wanted);
-    let is_own = new.uid().is_some_and(|own| own == begins.database);
-    is_own.then(|| Found { place: begins.place, version: begins.version, storage, begun: true, ..Found::default() })
+    let record: SnapshotOrigin = serde_json::from_str(first.annotations().get(ORIGIN)?).ok()?;
+    let storage = size::quantity(Claim::of(first, &new.name_any())?.wanted);
+    let is_own = new.uid().is_some_and(|uid| uid == record.database);
+    is_own.then(|| ResolvedOrigin {
+        place: record.location,
+        version: record.version,
+        storage,
+        begun: true,
+        ..ResolvedOrigin::default()
+    })
 }
 
-fn name_of_first(new: &Database) -> String {
+fn first_claim_name(new: &Database) -> String {
     format!("data-{}-0", new.name_any())
 }
 
-/// What makes the snapshot that `theirs` stands for known in the namespace of `new`, under the name that is returned. It stays the other
-/// one's: what is made goes when that or `new` goes, and the storage keeps the snapshot.
-///
-/// # Errors
-/// The storage has not told enough of it.
-pub(crate) fn import(new: &Database, theirs: &DynamicObject) -> Result<(String, Vec<Object>), String> {
-    let (spec, handle) = (&theirs.data["spec"], &theirs.data["status"]["snapshotHandle"]);
+/// Imports the VolumeSnapshotContent `original` into the namespace of `new`. Returns the VolumeSnapshot's name and the objects to
+/// create. They are deleted with `original` or `new`, and the storage keeps the snapshot. Fails until the storage reports a
+/// snapshot handle.
+pub(crate) fn import(new: &Database, original: &DynamicObject) -> Result<(String, Vec<Object>), String> {
+    let (spec, handle) = (&original.data["spec"], &original.data["status"]["snapshotHandle"]);
     if !handle.is_string() || !spec["driver"].is_string() {
-        return Err(format!("VolumeSnapshotContent {} has no snapshot handle yet", theirs.name_any()));
+        return Err(format!("VolumeSnapshotContent {} has no snapshot handle yet", original.name_any()));
     }
     let name = format!("regent-{}", new.uid().unwrap_or_default());
-    let labels = json!({ names::MANAGED_BY: MAKER });
+    let labels = json!({ names::MANAGED_BY: MANAGER });
     let content = json!({
         "apiVersion": Kind::VolumeSnapshotContent.api_version(), "kind": Kind::VolumeSnapshotContent.as_str(),
         "metadata": { "name": name, "labels": labels, "ownerReferences": [{
             "apiVersion": Kind::VolumeSnapshotContent.api_version(), "kind": Kind::VolumeSnapshotContent.as_str(),
-            "name": theirs.name_any(), "uid": theirs.uid(),
+            "name": original.name_any(), "uid": original.uid(),
         }] },
         "spec": {
             "deletionPolicy": "Retain", "driver": spec["driver"], "source": { "snapshotHandle": handle },
@@ -171,43 +173,48 @@ mod tests {
     use crate::database::backup::{BackupSpec, BackupState};
 
     #[test]
-    fn data_of_another_user_are_refused_where_that_is_known_before() {
+    fn postgres_snapshot_from_another_namespace_is_refused_on_openshift() {
         let groups =
             |name: &str| serde_json::from_value::<APIGroupList>(json!({ "groups": [{ "name": name, "versions": [] }] })).unwrap();
         let is_refused = |engine: &str, group: &str| {
             let new = Database::new("copy", serde_json::from_value(json!({ "engine": engine })).unwrap());
-            same_user(&new, "prod", "shop", &groups(group)).is_err_and(|why| why.contains("{database: shop, namespace: prod}"))
+            check_user(&new, "prod", "shop", &groups(group))
+                .is_err_and(|error| error.contains("{database: shop, namespace: prod}"))
         };
         assert!(is_refused("postgres", "security.openshift.io"));
         assert!(!is_refused("mysql", "security.openshift.io") && !is_refused("postgres", "apps"));
     }
 
     #[test]
-    fn a_claim_says_to_its_own_database_alone_what_it_begins_with() {
+    fn origin_recorded_on_a_claim_applies_only_to_its_own_database() {
         let mut new = Database::new("copy", serde_json::from_value(json!({ "engine": "mysql", "storage": "1Gi" })).unwrap());
         new.metadata.uid = Some("n".to_owned());
         let mut backup = Backup::new("noon", BackupSpec { database: "shop".to_owned(), ..BackupSpec::default() });
         backup.metadata.uid = Some("b".to_owned());
         backup.status = Some(BackupState { at: "2026-01-01T12:00:00Z".to_owned(), ..BackupState::default() });
-        let volume =
-            Taken { ready: true, cut: Some("2026-01-01T12:00:00Z".to_owned()), size: "13Gi".to_owned(), ..Taken::default() };
+        let volume = SnapshotInfo {
+            ready: true,
+            cut: Some("2026-01-01T12:00:00Z".to_owned()),
+            size: "13Gi".to_owned(),
+            ..SnapshotInfo::default()
+        };
         let from = |at: &str| Origin { backup: Some("noon".to_owned()), at: Some(at.to_owned()), ..Origin::default() };
         for early in ["2026-01-01T11:59:59Z", "2026-01-01T12:00:10Z"] {
-            assert!(found(&new, &from(early), &backup, Some(&volume), None).is_err_and(|why| why.contains("later")));
+            assert!(resolve(&new, &from(early), &backup, Some(&volume), None).is_err_and(|error| error.contains("later")));
         }
-        assert!(found(&new, &Origin::default(), &backup, None, None).is_err_and(|why| why.contains("not ready yet")));
-        let mut noon = found(&new, &from("2026-01-01T12:30:00Z"), &backup, Some(&volume), None).unwrap();
-        let log = Place {
+        assert!(resolve(&new, &Origin::default(), &backup, None, None).is_err_and(|error| error.contains("not ready yet")));
+        let mut noon = resolve(&new, &from("2026-01-01T12:30:00Z"), &backup, Some(&volume), None).unwrap();
+        let archive = SourceLocation {
             store: "s3://b/prod/shop?at=2026-01-01T12:30:00Z".to_owned(),
             secret: Some("keys".to_owned()),
-            ..Place::default()
+            ..SourceLocation::default()
         };
-        add(&mut noon, Found { place: log, ..Found::default() });
+        add_archive(&mut noon, ResolvedOrigin { place: archive, ..ResolvedOrigin::default() });
         assert_eq!(noon.place.store, "snapshot:b+s3://b/prod/shop?at=2026-01-01T12:30:00Z");
-        let claim: PersistentVolumeClaim = serde_json::from_value(first(&new, &noon, "noon").body).unwrap();
-        let told = begun(&new, std::slice::from_ref(&claim)).unwrap();
-        assert_eq!((&told.place, told.storage.as_str()), (&noon.place, "13Gi"));
+        let claim: PersistentVolumeClaim = serde_json::from_value(first_claim(&new, &noon, "noon").body).unwrap();
+        let recorded = recorded_origin(&new, std::slice::from_ref(&claim)).unwrap();
+        assert_eq!((&recorded.place, recorded.storage.as_str()), (&noon.place, "13Gi"));
         new.metadata.uid = Some("another of this name".to_owned());
-        assert_eq!(begun(&new, &[claim]), None);
+        assert_eq!(recorded_origin(&new, &[claim]), None);
     }
 }

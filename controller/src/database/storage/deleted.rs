@@ -4,9 +4,9 @@ use crate::database::observed::ObservedState;
 use crate::database::plan::Finding;
 
 /// While this fails, the controller must not stop or replace pods.
-pub(crate) fn finding(seen: &ObservedState) -> Finding {
-    let members = seen.set.as_ref().map_or(0, |set| set.members);
-    let deleted = seen.claims.iter().filter(|claim| claim.is_deleted && claim.number < members);
+pub(crate) fn finding(observed: &ObservedState) -> Finding {
+    let members = observed.set.as_ref().map_or(0, |set| set.members);
+    let deleted = observed.claims.iter().filter(|claim| claim.is_deleted && claim.number < members);
     let names: Vec<&str> = deleted.map(|claim| claim.name.as_str()).collect();
     if names.is_empty() {
         return Ok(());
@@ -29,12 +29,12 @@ mod tests {
     #[test]
     fn a_database_with_deleted_claims_is_not_redundant_and_is_not_stopped() {
         let (mut database, now) = (database(json!({ "engine": "postgres" })), "2026-11-21T10:00:00Z");
-        let mut seen = healthy(&database);
-        seen.set.as_mut().unwrap().members = 3;
-        seen.claims.iter_mut().for_each(|claim| claim.is_deleted = true);
-        assert_eq!(reason(&plan(&database, &seen, now), "Redundant"), "False ClaimDeleted");
+        let mut observed = healthy(&database);
+        observed.set.as_mut().unwrap().members = 3;
+        observed.claims.iter_mut().for_each(|claim| claim.is_deleted = true);
+        assert_eq!(reason(&plan(&database, &observed, now), "Redundant"), "False ClaimDeleted");
         database.spec.running = false;
-        let stopping = plan(&database, &seen, now);
+        let stopping = plan(&database, &observed, now);
         assert!(!stopping.steps.iter().any(|step| matches!(step, Step::Apply(_))), "{:?}", stopping.steps);
         assert!(stopping.status.says.contains("data-shop-2") && reason(&stopping, "Serving").starts_with("True"));
     }

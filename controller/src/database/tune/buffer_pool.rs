@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use regent_core::server_settings::plain_name;
+use regent_core::server_settings::canonical_name;
 
 use super::{GIB, MIB};
 
@@ -22,7 +22,10 @@ pub(super) fn budget(memory: u64) -> u64 {
 /// The settings that keep MySQL's pool within `budget`. Empty if the user's `settings` choose the size.
 pub(super) fn exact(budget: u64, settings: &BTreeMap<String, String>) -> Vec<(&'static str, u64)> {
     let given = |wanted: &str| {
-        settings.iter().find(|(name, _)| plain_name(name).trim_start_matches("loose_") == wanted).map(|(_, value)| value.as_str())
+        settings
+            .iter()
+            .find(|(name, _)| canonical_name(name).trim_start_matches("loose_") == wanted)
+            .map(|(_, value)| value.as_str())
     };
     if given(SIZE).is_some() {
         return Vec::new();

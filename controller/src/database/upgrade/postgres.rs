@@ -1,9 +1,9 @@
 //! Major upgrades of PostgreSQL. The new server cannot read the old data, so one member upgrades its data and the others reclone.
 //!
 //! ```text
-//!   version: "18" ─► the last pod alone: the programs of both, and 17 serves ─► a copy is upgraded: for how long nobody could write
-//!      ─► regent.dev/upgrade=18 ─► that member upgrades its data ─► the others get 18, and copy ─► regent.dev/restore=done
-//!           └─► version: "17": its pod is as before                                               └─► undo: the data of 17
+//!   version: "18" ─► the last pod gets both binaries and runs 17 ─► a rehearsal on a copy measures the write downtime
+//!      ─► regent.dev/upgrade=18 ─► that member upgrades its data ─► the others reclone on 18 ─► regent.dev/restore=done
+//!           └─► version: "17": its pod is reverted                                               └─► undo: the data of 17
 //! ```
 //!
 //! A confirmation applies once, and only if it was given after the version changed. So an upgrade never restarts by itself.
@@ -11,229 +11,248 @@
 use jiff::Timestamp;
 use regent_core::backup::{Rehearsal, RestoreStatus, UpgradeStep};
 
-use super::{Change, UPGRADE, before, last_of, word};
+use super::{UPGRADE, VersionChange, confirmed_version, last_pod, previous_tag};
 use crate::database::kind::{Database, Engine, Upgrade};
 use crate::database::observed::ObservedState;
-use crate::database::plan::{Step, copies_of, name, server};
-use crate::database::rollout::{RolloutPlan, data_version, is_between, refused, same_series, waits};
+use crate::database::plan::{Step, name, running_primary, synced_pods};
+use crate::database::rollout::{RolloutPlan, data_version, is_mid_upgrade, refused, same_major, window_wait};
 use crate::database::serving;
 use crate::database::{restore, scale};
 
-/// Reason: a member works on the data.
+/// Reason code: a member is rehearsing or running the upgrade.
 pub(crate) const UPGRADING: &str = "Upgrading";
-/// A rehearsal that has failed is repeated after this, ms: it copies everything.
-const AGAIN: u64 = 24 * 3600 * 1000;
+/// A failed rehearsal is retried rarely, because it copies all data.
+const REHEARSAL_RETRY_MS: u64 = 24 * 3600 * 1000;
 
-/// How far it is.
 struct Stage {
-    /// Whether the last pod has the image of the new version, or gets it.
-    is_tried: bool,
-    /// What its member is asked for.
+    /// Whether the last pod has, or is getting, the new image.
+    has_canary: bool,
+    /// The request to send to the last pod's member.
     step: Option<UpgradeStep>,
-    /// Why not all have it: in one word, and for people.
-    why: (&'static str, String),
+    /// The reason code and message that explain why the other pods wait.
+    reason: (&'static str, String),
 }
 
-/// How the data of `database` come to another major version.
-pub(in crate::database) fn course(database: &Database, seen: &ObservedState, change: Change<'_>, now: &str) -> RolloutPlan {
-    let Change { tag, has, wanted } = change;
-    if database.saves().is_none() {
-        let words = format!(
-            "PostgreSQL {wanted} cannot read the data of {has}, and a major upgrade requires backups: set `backup: {{store: …}}`"
+/// Plans the next step of a major upgrade.
+pub(in crate::database) fn plan_upgrade(
+    database: &Database,
+    observed: &ObservedState,
+    change: VersionChange<'_>,
+    now: &str,
+) -> RolloutPlan {
+    let VersionChange { tag, current, wanted } = change;
+    if database.backup_config().is_none() {
+        let message = format!(
+            "PostgreSQL {wanted} cannot read the data of {current}, and a major upgrade requires backups: set `backup: {{store: …}}`"
         );
-        return refused(database, seen, tag, has, ("MajorVersion", words));
+        return refused(database, observed, tag, current, ("MajorVersion", message));
     }
-    let known = database.status.as_ref().and_then(|status| status.upgrade.clone()).filter(|known| known.to == wanted);
-    let mut upgrade = known.unwrap_or_else(|| {
-        let from = same_series(database, tag, has).then(|| tag.to_owned()).or_else(|| before(database, has));
-        let from = from.unwrap_or_else(|| has.split(['.', ' ']).next().unwrap_or_default().to_owned());
-        let (to, since, asked) = (wanted.to_owned(), now.to_owned(), said(database).to_owned());
+    let recorded = database.status.as_ref().and_then(|status| status.upgrade.clone()).filter(|recorded| recorded.to == wanted);
+    let mut upgrade = recorded.unwrap_or_else(|| {
+        let from = same_major(database, tag, current).then(|| tag.to_owned()).or_else(|| previous_tag(database, current));
+        let from = from.unwrap_or_else(|| current.split(['.', ' ']).next().unwrap_or_default().to_owned());
+        let (to, since, asked) = (wanted.to_owned(), now.to_owned(), annotation(database).to_owned());
         Upgrade { from, to, since, asked, ..Upgrade::default() }
     });
-    let stage = stage(database, seen, change, &mut upgrade, now);
-    let tag = if stage.is_tried { wanted } else { upgrade.from.as_str() };
-    let mut course = RolloutPlan::stay(tag.to_owned(), stage.why.clone());
-    if stage.is_tried {
-        course.least = scale::pods(database, seen) - 1;
+    let stage = stage(database, observed, change, &mut upgrade, now);
+    let tag = if stage.has_canary { wanted } else { upgrade.from.as_str() };
+    let mut rollout = RolloutPlan::hold(tag.to_owned(), stage.reason.clone());
+    if stage.has_canary {
+        rollout.min_partition = scale::pod_count(database, observed) - 1;
     }
-    let pod = last_of(database, seen);
-    course.steps.extend(stage.step.map(|step| Step::Upgrade { pod, step }));
-    (_, upgrade.says) = stage.why;
-    course.told = Some(upgrade);
-    course
+    let pod = last_pod(database, observed);
+    rollout.steps.extend(stage.step.map(|step| Step::Upgrade { pod, step }));
+    (_, upgrade.says) = stage.reason;
+    rollout.upgrade = Some(upgrade);
+    rollout
 }
 
-/// Servers of `wanted` can serve the data that count: all get them.
-pub(in crate::database) fn lands(database: &Database, seen: &ObservedState, wanted: String) -> RolloutPlan {
-    let last = last_of(database, seen);
-    let known = database.status.as_ref().and_then(|status| status.upgrade.clone());
-    let has_both = seen.set.as_ref().is_some_and(|set| set.older.is_some());
-    let doing = match seen.restores.get(&last).and_then(|told| told.status.as_ref()) {
-        Some(told) => (!told.over && told.upgrade == Some(UpgradeStep::Begin)).then_some(told.doing.as_str()),
-        // The disk of a primary that upgrades its data is busy.
-        None => (has_both && is_up(seen, &last)).then_some("it does not report its progress"),
+/// Plans the rollout to all pods once `wanted` can read the cluster's current data.
+pub(in crate::database) fn plan_rollout(database: &Database, observed: &ObservedState, wanted: String) -> RolloutPlan {
+    let last = last_pod(database, observed);
+    let recorded = database.status.as_ref().and_then(|status| status.upgrade.clone());
+    let has_old_image = observed.set.as_ref().is_some_and(|set| set.older.is_some());
+    let progress = match observed.restores.get(&last).and_then(|report| report.status.as_ref()) {
+        Some(report) => (!report.over && report.upgrade == Some(UpgradeStep::Begin)).then_some(report.doing.as_str()),
+        // A primary that is upgrading its data may not reply, because its disk is busy.
+        None => (has_old_image && is_live_primary(observed, &last)).then_some("it does not report its progress"),
     };
-    if let Some((set, doing)) = seen.set.as_ref().zip(doing) {
-        // Its pod alone has the data that may count in a moment, and the others serve if they do not.
-        let words = format!("{last}: {doing}. {} cancels the upgrade", restore::next(database, "undo"));
-        return RolloutPlan { least: set.partition, told: known, ..RolloutPlan::stay(set.version.clone(), (UPGRADING, words)) };
+    if let Some((set, progress)) = observed.set.as_ref().zip(progress) {
+        // Keep all pods: only the last has the data that may become current, and the others serve if the upgrade fails.
+        let message = format!("{last}: {progress}. {} cancels the upgrade", restore::next_annotation(database, "undo"));
+        return RolloutPlan {
+            min_partition: set.partition,
+            upgrade: recorded,
+            ..RolloutPlan::hold(set.version.clone(), (UPGRADING, message))
+        };
     }
-    let is_alone = seen.view.as_ref().is_some_and(|view| server(view) == Some(last.as_str()) && copies_of(view).count() == 1);
-    if let Some(set) = seen.set.as_ref().filter(|_| is_alone && scale::pods(database, seen) > 1 && is_between(database, seen)) {
-        // The data were taken back, and nobody would serve them while that pod is replaced.
-        let words = format!("the rollout of {wanted} starts when a member other than {last} has caught up");
-        return RolloutPlan { least: set.partition, ..RolloutPlan::stay(set.version.clone(), ("UpgradeWaits", words)) };
+    let is_only_copy =
+        observed.view.as_ref().is_some_and(|view| running_primary(view) == Some(last.as_str()) && synced_pods(view).count() == 1);
+    if let Some(set) = observed
+        .set
+        .as_ref()
+        .filter(|_| is_only_copy && scale::pod_count(database, observed) > 1 && is_mid_upgrade(database, observed))
+    {
+        // After a rollback, no other member could serve the data while the last pod is replaced.
+        let message = format!("the rollout of {wanted} starts when a member other than {last} has caught up");
+        return RolloutPlan { min_partition: set.partition, ..RolloutPlan::hold(set.version.clone(), ("UpgradeWaits", message)) };
     }
-    let told = known.filter(|known| has_both && same_series(database, &known.to, &wanted)).map(|known| {
-        let (name, Upgrade { from, to, .. }) = (name(database), &known);
-        let [done, undo] = ["done", "undo"].map(|word| restore::next(database, word));
+    let report = recorded.filter(|recorded| has_old_image && same_major(database, &recorded.to, &wanted)).map(|recorded| {
+        let (name, Upgrade { from, to, .. }) = (name(database), &recorded);
+        let [done, undo] = ["done", "undo"].map(|action| restore::next_annotation(database, action));
         let says = format!(
             "the data was upgraded to PostgreSQL {to}: ANALYZE and check each database. kubectl annotate database {name} \
              --overwrite {done} deletes the retained data of {from}; {undo} rolls back to it and loses all writes since the \
              upgrade"
         );
-        Upgrade { says, failed: String::new(), ..known }
+        Upgrade { says, failed: String::new(), ..recorded }
     });
-    RolloutPlan { told, ..RolloutPlan::plain(wanted) }
+    RolloutPlan { upgrade: report, ..RolloutPlan::rolling(wanted) }
 }
 
-/// Whether `pod` has the appointed member, and nothing keeps pods from running.
-fn is_up(seen: &ObservedState, pod: &str) -> bool {
-    seen.trouble.is_none() && seen.view.as_ref().is_some_and(|view| view.is_primary(pod))
+/// Whether `pod` is the primary and no pod has a problem.
+fn is_live_primary(observed: &ObservedState, pod: &str) -> bool {
+    observed.trouble.is_none() && observed.view.as_ref().is_some_and(|view| view.is_primary(pod))
 }
 
-/// What leads back from data that servers of `wanted` cannot read.
-pub(crate) fn way_back(database: &Database, seen: &ObservedState, wanted: &str) -> String {
-    if seen.set.as_ref().is_some_and(|set| set.older.is_some()) {
+/// Explains how to roll back data that `wanted` cannot read.
+pub(crate) fn rollback_hint(database: &Database, observed: &ObservedState, wanted: &str) -> String {
+    if observed.set.as_ref().is_some_and(|set| set.older.is_some()) {
         let name = name(database);
         return format!(
             "kubectl annotate database {name} --overwrite {} rolls back to the pre-upgrade data, if it is still retained",
-            restore::next(database, "undo")
+            restore::next_annotation(database, "undo")
         );
     }
     format!("restore a backup of {wanted} into another Database")
 }
 
-/// The image whose programs serve data that those of `version` cannot read: until they are upgraded, and as long as they may come back.
-pub(crate) fn older(database: &Database, seen: &ObservedState, version: &str) -> Option<String> {
-    let set = seen.set.as_ref().filter(|_| database.spec.engine == Engine::Postgres)?;
-    let Some(has) = data_version(database, seen).filter(|has| !has.is_empty()) else { return set.older.clone() };
-    let is_of = |image: &str, other: &str| image.rsplit_once(':').is_some_and(|(_, tag)| same_series(database, tag, other));
-    let is_read = same_series(database, version, &has);
+/// The image for data that `version` cannot read. It is needed until the data is upgraded and can no longer be rolled back.
+pub(crate) fn older_image(database: &Database, observed: &ObservedState, version: &str) -> Option<String> {
+    let set = observed.set.as_ref().filter(|_| database.spec.engine == Engine::Postgres)?;
+    let Some(current) = data_version(database, observed).filter(|current| !current.is_empty()) else { return set.older.clone() };
+    let has_major = |image: &str, other: &str| image.rsplit_once(':').is_some_and(|(_, tag)| same_major(database, tag, other));
+    let is_readable = same_major(database, version, &current);
     match &set.older {
-        Some(older) => (!is_of(older, version) && (!is_read || is_kept(database, seen))).then(|| older.clone()),
-        None => (!is_read && is_of(&set.image, &has)).then(|| set.image.clone()),
+        Some(older) => {
+            (!has_major(older, version) && (!is_readable || retains_old_data(database, observed))).then(|| older.clone())
+        }
+        None => (!is_readable && has_major(&set.image, &current)).then(|| set.image.clone()),
     }
 }
 
-/// Whether somebody has data of the older version, as far as is known.
-fn is_kept(database: &Database, seen: &ObservedState) -> bool {
-    let Some(view) = &seen.view else { return true };
-    let keeper = view.members.iter().find(|member| Some(member.id) == view.kept_by);
-    let told = keeper.map(|keeper| seen.restores.get(&keeper.name).and_then(|told| told.status.as_ref()));
-    // One that was never asked for anything has lost what it knew, or its agent starts.
-    let is_told = |status: &RestoreStatus| status.over && !status.kept && !status.wish.is_empty();
-    let is_gone = told.is_none_or(|told| told.is_some_and(is_told));
-    !is_gone || copies_of(view).count() < usize::try_from(scale::pods(database, seen)).unwrap_or(0)
+/// Whether a member may still have data of the older version.
+fn retains_old_data(database: &Database, observed: &ObservedState) -> bool {
+    let Some(view) = &observed.view else { return true };
+    let holder = view.members.iter().find(|member| Some(member.id) == view.kept_by);
+    let report = holder.map(|holder| observed.restores.get(&holder.name).and_then(|report| report.status.as_ref()));
+    // A status without a request proves nothing: the member lost its state, or its agent is starting.
+    let reports_deleted = |status: &RestoreStatus| status.over && !status.kept && !status.wish.is_empty();
+    let is_gone = report.is_none_or(|report| report.is_some_and(reports_deleted));
+    !is_gone || synced_pods(view).count() < usize::try_from(scale::pod_count(database, observed)).unwrap_or(0)
 }
 
-fn stage(database: &Database, seen: &ObservedState, change: Change<'_>, upgrade: &mut Upgrade, now: &str) -> Stage {
+fn stage(database: &Database, observed: &ObservedState, change: VersionChange<'_>, upgrade: &mut Upgrade, now: &str) -> Stage {
     let wanted = change.wanted;
-    let is_tried = seen.set.is_some() && !same_series(database, change.tag, change.has);
-    let waits = |words: &str| Stage {
-        is_tried,
+    let has_canary = observed.set.is_some() && !same_major(database, change.tag, change.current);
+    let waiting = |message: &str| Stage {
+        has_canary,
         step: None,
-        why: ("UpgradeWaits", format!("the upgrade to {wanted} is waiting: {words}")),
+        reason: ("UpgradeWaits", format!("the upgrade to {wanted} is waiting: {message}")),
     };
-    let all = usize::try_from(scale::pods(database, seen)).unwrap_or(0);
-    match &seen.view {
-        _ if !database.spec.running => waits("the database is stopped"),
-        _ if is_tried => tried(database, seen, wanted, upgrade, now),
-        _ if restore::is_open(database) => {
-            waits(&format!("a restore is in progress; {} cancels it", restore::next(database, "undo")))
+    let pods = usize::try_from(scale::pod_count(database, observed)).unwrap_or(0);
+    match &observed.view {
+        _ if !database.spec.running => waiting("the database is stopped"),
+        _ if has_canary => canary_stage(database, observed, wanted, upgrade, now),
+        _ if restore::is_pending(database) => {
+            waiting(&format!("a restore is in progress; {} cancels it", restore::next_annotation(database, "undo")))
         }
-        _ if seen.set.as_ref().is_some_and(|set| set.older.is_some()) => waits(&format!(
+        _ if observed.set.as_ref().is_some_and(|set| set.older.is_some()) => waiting(&format!(
             "the data from before the last upgrade is still retained; kubectl annotate database {} --overwrite {} deletes it",
             name(database),
-            restore::next(database, "done")
+            restore::next_annotation(database, "done")
         )),
-        Some(view) if serving::pod(view).is_some() && copies_of(view).count() >= all => {
-            Stage { is_tried: true, step: None, why: ("RollingOut", first_words(&last_of(database, seen), upgrade)) }
+        Some(view) if serving::pod(view).is_some() && synced_pods(view).count() >= pods => {
+            Stage { has_canary: true, step: None, reason: ("RollingOut", canary_message(&last_pod(database, observed), upgrade)) }
         }
-        Some(view) if server(view).is_some() => waits("not all members have caught up"),
-        _ => waits("there is no primary"),
+        Some(view) if running_primary(view).is_some() => waiting("not all members have caught up"),
+        _ => waiting("there is no primary"),
     }
 }
 
-/// The last pod has the programs of both versions, or gets them.
-fn tried(database: &Database, seen: &ObservedState, wanted: &str, upgrade: &mut Upgrade, now: &str) -> Stage {
-    let stage =
-        |step: Option<UpgradeStep>, reason: &'static str, words: String| Stage { is_tried: true, step, why: (reason, words) };
-    let (name, pod, last) = (name(database), last_of(database, seen), scale::pods(database, seen) - 1);
-    let told = seen.restores.get(&pod).and_then(|told| told.status.as_ref());
-    if let Some(told) = told.filter(|told| !told.over) {
+/// The stage once the last pod has, or is getting, the binaries of both versions.
+fn canary_stage(database: &Database, observed: &ObservedState, wanted: &str, upgrade: &mut Upgrade, now: &str) -> Stage {
+    let stage = |step: Option<UpgradeStep>, reason: &'static str, message: String| Stage {
+        has_canary: true,
+        step,
+        reason: (reason, message),
+    };
+    let (name, pod, last) = (name(database), last_pod(database, observed), scale::pod_count(database, observed) - 1);
+    let report = observed.restores.get(&pod).and_then(|report| report.status.as_ref());
+    if let Some(report) = report.filter(|report| !report.over) {
         upgrade.failed.clear();
-        return stage(None, UPGRADING, format!("{pod}: {}", told.doing));
+        return stage(None, UPGRADING, format!("{pod}: {}", report.doing));
     }
-    let has_copy = seen.view.as_ref().is_some_and(|view| copies_of(view).any(|copy| copy == pod));
-    if !has_copy || !seen.renewed.contains(&last) {
-        return match waits(database, now).filter(|_| seen.renewed.is_empty()) {
-            Some(words) => stage(None, "WaitsForWindow", words),
-            None => stage(None, "RollingOut", seen.trouble.clone().unwrap_or_else(|| first_words(&pod, upgrade))),
+    let is_synced = observed.view.as_ref().is_some_and(|view| synced_pods(view).any(|copy| copy == pod));
+    if !is_synced || !observed.renewed.contains(&last) {
+        return match window_wait(database, now).filter(|_| observed.renewed.is_empty()) {
+            Some(message) => stage(None, "WaitsForWindow", message),
+            None => stage(None, "RollingOut", observed.trouble.clone().unwrap_or_else(|| canary_message(&pod, upgrade))),
         };
     }
-    let back = format!("`version: \"{}\"` rolls back", upgrade.from);
-    let Some(told) = told else {
+    let hint = format!("`version: \"{}\"` rolls back", upgrade.from);
+    let Some(report) = report else {
         return stage(
             None,
             "UpgradeWaits",
-            format!("the upgrade to {wanted} is waiting: {pod} does not report its progress; {back}"),
+            format!("the upgrade to {wanted} is waiting: {pod} does not report its progress; {hint}"),
         );
     };
-    if told.kept {
-        let words = format!(
+    if report.kept {
+        let message = format!(
             "the upgrade to {wanted} is waiting: {pod} still retains earlier data, which kubectl annotate database {name} \
-             --overwrite {} deletes; {back}",
-            restore::next(database, "done")
+             --overwrite {} deletes; {hint}",
+            restore::next_annotation(database, "done")
         );
-        return stage(None, "UpgradeWaits", words);
+        return stage(None, "UpgradeWaits", message);
     }
-    let known = told.rehearsal.as_ref().filter(|known| same_series(database, &known.to.to_string(), wanted));
-    let Some(rehearsal) = known.filter(|known| known.error.is_empty()) else {
-        let failed = failure(told, known, ms(&upgrade.since)).filter(|(_, at_ms)| ms(now).saturating_sub(*at_ms) < AGAIN);
+    let recorded = report.rehearsal.as_ref().filter(|recorded| same_major(database, &recorded.to.to_string(), wanted));
+    let Some(rehearsal) = recorded.filter(|recorded| recorded.error.is_empty()) else {
+        let failed = failure(report, recorded, unix_ms(&upgrade.since))
+            .filter(|(_, at_ms)| unix_ms(now).saturating_sub(*at_ms) < REHEARSAL_RETRY_MS);
         let Some((error, _)) = failed else {
-            let words = format!("{pod} is rehearsing the upgrade on a copy of its data to measure the duration");
-            return stage(Some(UpgradeStep::Rehearse), UPGRADING, words);
+            let message = format!("{pod} is rehearsing the upgrade on a copy of its data to measure the duration");
+            return stage(Some(UpgradeStep::Rehearse), UPGRADING, message);
         };
-        let words = format!(
+        let message = format!(
             "the upgrade to {wanted} is waiting: the rehearsal on a copy of the data failed: {error}. It is retried daily; to \
-             retry now, run kubectl regent upgrade {name} --member {pod} --rehearse; {back}"
+             retry now, run kubectl regent upgrade {name} --member {pod} --rehearse; {hint}"
         );
-        return stage(None, "UpgradeWaits", words);
+        return stage(None, "UpgradeWaits", message);
     };
-    if word(database) == Some(wanted) && said(database) != upgrade.asked {
-        if let Some(words) = waits(database, now) {
-            return stage(None, "WaitsForWindow", words);
+    if confirmed_version(database) == Some(wanted) && annotation(database) != upgrade.asked {
+        if let Some(message) = window_wait(database, now) {
+            return stage(None, "WaitsForWindow", message);
         }
-        (upgrade.asked, upgrade.failed) = (said(database).to_owned(), String::new());
+        (upgrade.asked, upgrade.failed) = (annotation(database).to_owned(), String::new());
         return stage(Some(UpgradeStep::Begin), UPGRADING, format!("{pod} is upgrading its data"));
     }
-    if told.upgrade == Some(UpgradeStep::Begin) && upgrade.failed.is_empty() {
-        upgrade.failed.clone_from(&told.error);
+    if report.upgrade == Some(UpgradeStep::Begin) && upgrade.failed.is_empty() {
+        upgrade.failed.clone_from(&report.error);
     }
     let failed = match upgrade.failed.as_str() {
         "" => String::new(),
-        why => format!("the upgrade did not complete, and the data is unchanged: {why}. "),
+        error => format!("the upgrade did not complete, and the data is unchanged: {error}. "),
     };
-    let (seconds, next) = (rehearsal.seconds, next_word(said(database), wanted));
-    let words = format!(
+    let (seconds, next) = (rehearsal.seconds, next_confirmation(annotation(database), wanted));
+    let message = format!(
         "{failed}PostgreSQL {wanted} passed the rehearsal, and the upgrade will block writes for about {seconds} s: kubectl \
-         annotate database {name} --overwrite {UPGRADE}={next} starts it; {back}"
+         annotate database {name} --overwrite {UPGRADE}={next} starts it; {hint}"
     );
-    stage(None, "WaitsForWord", words)
+    stage(None, "WaitsForWord", message)
 }
 
-fn first_words(pod: &str, upgrade: &Upgrade) -> String {
+fn canary_message(pod: &str, upgrade: &Upgrade) -> String {
     let Upgrade { from, to, .. } = upgrade;
     format!(
         "pod {pod} gets the binaries of {to} and keeps running {from}; the others are unchanged, and `version: \"{from}\"` \
@@ -241,28 +260,28 @@ fn first_words(pod: &str, upgrade: &Upgrade) -> String {
     )
 }
 
-/// What a person has said last.
-fn said(database: &Database) -> &str {
+/// The raw value of the [`UPGRADE`] annotation.
+fn annotation(database: &Database) -> &str {
     database.metadata.annotations.as_ref().and_then(|all| all.get(UPGRADE)).map_or("", String::as_str)
 }
 
-/// The same word does not count again.
-fn next_word(said: &str, wanted: &str) -> String {
-    let number = said.strip_prefix(wanted).map(|rest| rest.strip_prefix('/').and_then(|text| text.parse().ok()).unwrap_or(1_u32));
+/// The annotation value for the next confirmation, because each value applies only once.
+fn next_confirmation(previous: &str, wanted: &str) -> String {
+    let number =
+        previous.strip_prefix(wanted).map(|rest| rest.strip_prefix('/').and_then(|text| text.parse().ok()).unwrap_or(1_u32));
     number.map_or_else(|| wanted.to_owned(), |number| format!("{wanted}/{}", number.saturating_add(1)))
 }
 
-/// Why the last rehearsal has failed, and when, ms since 1970. One that was killed, or found no room, has written nothing down: then the
-/// member tells how it ended, which counts if it was `since` this version is wanted.
-fn failure<'t>(told: &'t RestoreStatus, known: Option<&'t Rehearsal>, since: u64) -> Option<(&'t str, u64)> {
-    let is_last = told.upgrade == Some(UpgradeStep::Rehearse) && !told.error.is_empty() && told.ended_ms >= since;
-    let last = is_last.then_some((told.error.as_str(), told.ended_ms));
-    last.or_else(|| known.map(|known| (known.error.as_str(), known.at_ms)))
+/// The error and Unix time (ms) of the last failed rehearsal. One that was killed or ran out of disk space left no record. The
+/// member's last error is used then, unless it is older than `since`, when this version was requested.
+fn failure<'t>(report: &'t RestoreStatus, recorded: Option<&'t Rehearsal>, since: u64) -> Option<(&'t str, u64)> {
+    let is_last = report.upgrade == Some(UpgradeStep::Rehearse) && !report.error.is_empty() && report.ended_ms >= since;
+    let last = is_last.then_some((report.error.as_str(), report.ended_ms));
+    last.or_else(|| recorded.map(|recorded| (recorded.error.as_str(), recorded.at_ms)))
 }
 
-/// Since 1970.
-fn ms(instant: &str) -> u64 {
-    instant.parse::<Timestamp>().map_or(0, |instant| u64::try_from(instant.as_millisecond()).unwrap_or(0))
+fn unix_ms(time: &str) -> u64 {
+    time.parse::<Timestamp>().map_or(0, |time| u64::try_from(time.as_millisecond()).unwrap_or(0))
 }
 
 #[cfg(test)]

@@ -1,41 +1,43 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use regent_core::versions::DATA_OF_NEWER;
+use regent_core::versions::DATA_TOO_NEW;
 use serde_json::json;
 
 use super::super::backup::{Backup, BackupSpec, BackupState};
-use super::super::plan::tests::{database, healthy, made_of, reason};
+use super::super::plan::tests::{database, healthy, reason, spec_hash};
 use super::super::plan::{Plan, plan};
 use super::*;
 use crate::cluster::objects::Kind;
-use crate::database::observed::Set;
+use crate::database::observed::ObservedSet;
 
 const NOW: &str = "2026-01-01T00:00:00Z";
 
-/// A database of MySQL 8.4 that is as `spec` wants it, but for the version: 9.7 is wanted.
-fn old(mut spec: serde_json::Value) -> (Database, ObservedState) {
+/// A MySQL 8.4 database that matches `spec`, except that the spec asks for 9.7.
+fn before_upgrade(mut spec: serde_json::Value) -> (Database, ObservedState) {
     (spec["engine"], spec["version"]) = (json!("mysql"), json!("9.7"));
     let mut database = database(spec);
     database.metadata.uid = Some("u".to_owned());
-    let mut seen = healthy(&database);
-    seen.set.as_mut().unwrap().version = "8.4".to_owned();
-    seen.set.as_mut().unwrap().made_of = made_of(&database, &seen);
-    seen.view.as_mut().unwrap().members.iter_mut().for_each(|member| member.version = "8.4.9".to_owned());
-    (database, seen)
+    let mut observed = healthy(&database);
+    observed.set.as_mut().unwrap().version = "8.4".to_owned();
+    observed.set.as_mut().unwrap().made_of = spec_hash(&database, &observed);
+    observed.view.as_mut().unwrap().members.iter_mut().for_each(|member| member.version = "8.4.9".to_owned());
+    (database, observed)
 }
 
-/// One look, after which the objects are as it wanted them, and the status is told.
-fn look(database: &mut Database, seen: &mut ObservedState, now: &str) -> Plan {
-    let plan = plan(database, seen, now);
+/// Plans once, and applies the objects and the status.
+fn reconcile(database: &mut Database, observed: &mut ObservedState, now: &str) -> Plan {
+    let plan = plan(database, observed, now);
     for step in &plan.steps {
         match step {
             Step::Apply(object) if object.kind == Kind::StatefulSet => {
                 let set: StatefulSet = serde_json::from_value(object.body.clone()).unwrap();
-                seen.set = Some(Set::of(&set));
+                observed.set = Some(ObservedSet::of(&set));
             }
             Step::Apply(object) if object.kind == Kind::Backup => {
-                seen.records.push(Backup::new(&object.name, BackupSpec { database: "shop".to_owned(), ..BackupSpec::default() }));
+                observed
+                    .records
+                    .push(Backup::new(&object.name, BackupSpec { database: "shop".to_owned(), ..BackupSpec::default() }));
             }
             _ => {}
         }
@@ -44,116 +46,116 @@ fn look(database: &mut Database, seen: &mut ObservedState, now: &str) -> Plan {
     plan
 }
 
-/// These pods have been made anew, and their servers follow.
-fn renewed(seen: &mut ObservedState, pods: &[i32]) {
-    seen.renewed = pods.iter().copied().collect::<BTreeSet<i32>>();
-    for number in pods {
-        seen.view.as_mut().unwrap().members[usize::try_from(*number).unwrap()].version = "9.7.4".to_owned();
+/// Marks these pods as recreated and replicating on 9.7.
+fn mark_upgraded(observed: &mut ObservedState, pods: &[i32]) {
+    observed.renewed = pods.iter().copied().collect::<BTreeSet<i32>>();
+    for ordinal in pods {
+        observed.view.as_mut().unwrap().members[usize::try_from(*ordinal).unwrap()].version = "9.7.4".to_owned();
     }
 }
 
-fn decide(database: &mut Database) {
+fn confirm(database: &mut Database) {
     database.metadata.annotations = Some([(UPGRADE.to_owned(), "9.7".to_owned())].into());
 }
 
-fn servers(seen: &ObservedState) -> (&str, i32) {
-    let set = seen.set.as_ref().unwrap();
+fn rollout(observed: &ObservedState) -> (&str, i32) {
+    let set = observed.set.as_ref().unwrap();
     (&set.version, set.partition)
 }
 
 #[test]
-fn another_series_is_tried_by_one_replica_and_the_others_wait_for_a_person() {
-    let (mut database, mut seen) = old(json!({}));
-    look(&mut database, &mut seen, NOW);
-    assert_eq!(servers(&seen), ("9.7", 2));
-    seen.renewed.clear();
-    let tries = look(&mut database, &mut seen, NOW);
-    assert_eq!(reason(&tries, "Settled"), "False RollingOut");
-    renewed(&mut seen, &[2]);
-    let waits = look(&mut database, &mut seen, NOW);
-    assert_eq!((reason(&waits, "Settled").as_str(), servers(&seen)), ("False WaitsForWord", ("9.7", 2)));
+fn one_replica_is_upgraded_first_and_the_others_wait_for_confirmation() {
+    let (mut database, mut observed) = before_upgrade(json!({}));
+    reconcile(&mut database, &mut observed, NOW);
+    assert_eq!(rollout(&observed), ("9.7", 2));
+    observed.renewed.clear();
+    let canary = reconcile(&mut database, &mut observed, NOW);
+    assert_eq!(reason(&canary, "Settled"), "False RollingOut");
+    mark_upgraded(&mut observed, &[2]);
+    let waiting = reconcile(&mut database, &mut observed, NOW);
+    assert_eq!((reason(&waiting, "Settled").as_str(), rollout(&observed)), ("False WaitsForWord", ("9.7", 2)));
     assert!(
-        waits.status.says.contains("regent.dev/upgrade=9.7") && waits.status.says.contains("`version: \"8.4\"`"),
-        "{waits:?}"
+        waiting.status.says.contains("regent.dev/upgrade=9.7") && waiting.status.says.contains("`version: \"8.4\"`"),
+        "{waiting:?}"
     );
-    assert!(waits.status.upgrade.is_some_and(|upgrade| upgrade.says.contains("becomes primary")));
-    decide(&mut database);
-    look(&mut database, &mut seen, NOW);
-    assert_eq!(servers(&seen), ("9.7", 1));
-    renewed(&mut seen, &[2, 1, 0]);
-    seen.set.as_mut().unwrap().rolled_out = true;
-    look(&mut database, &mut seen, NOW);
-    assert_eq!((servers(&seen), &database.status.as_ref().unwrap().upgrade), (("9.7", 0), &None));
+    assert!(waiting.status.upgrade.is_some_and(|upgrade| upgrade.says.contains("becomes primary")));
+    confirm(&mut database);
+    reconcile(&mut database, &mut observed, NOW);
+    assert_eq!(rollout(&observed), ("9.7", 1));
+    mark_upgraded(&mut observed, &[2, 1, 0]);
+    observed.set.as_mut().unwrap().rolled_out = true;
+    reconcile(&mut database, &mut observed, NOW);
+    assert_eq!((rollout(&observed), &database.status.as_ref().unwrap().upgrade), (("9.7", 0), &None));
 }
 
 #[test]
-fn a_backup_comes_before_it_and_one_that_is_taken_back_leads_to_the_old_servers() {
-    let (mut database, mut seen) = old(json!({ "backup": { "store": "s3://b/p" } }));
-    look(&mut database, &mut seen, NOW);
-    assert_eq!(seen.records[0].name_any(), "shop-before-9-7-20260101t000000");
-    look(&mut database, &mut seen, "2026-01-01T00:01:00Z");
-    assert_eq!((seen.records.len(), servers(&seen).0), (1, "8.4"));
-    seen.records[0].status = Some(BackupState { id: "x".to_owned(), state: "Ready".to_owned(), ..BackupState::default() });
-    look(&mut database, &mut seen, "2026-01-01T00:02:00Z");
-    assert_eq!(servers(&seen), ("9.7", 2));
-    renewed(&mut seen, &[2]);
-    // What is refused in between does not make it forget where it came from.
+fn upgrade_starts_with_a_backup_and_can_roll_back_to_the_old_version() {
+    let (mut database, mut observed) = before_upgrade(json!({ "backup": { "store": "s3://b/p" } }));
+    reconcile(&mut database, &mut observed, NOW);
+    assert_eq!(observed.records[0].name_any(), "shop-before-9-7-20260101t000000");
+    reconcile(&mut database, &mut observed, "2026-01-01T00:01:00Z");
+    assert_eq!((observed.records.len(), rollout(&observed).0), (1, "8.4"));
+    observed.records[0].status = Some(BackupState { id: "x".to_owned(), state: "Ready".to_owned(), ..BackupState::default() });
+    reconcile(&mut database, &mut observed, "2026-01-01T00:02:00Z");
+    assert_eq!(rollout(&observed), ("9.7", 2));
+    mark_upgraded(&mut observed, &[2]);
+    // A refused version change must not erase the original version.
     database.spec.version = Some("8.0".to_owned());
-    assert_eq!(reason(&look(&mut database, &mut seen, NOW), "Settled"), "False VersionTooLow");
-    assert_eq!(servers(&seen), ("9.7", 2));
+    assert_eq!(reason(&reconcile(&mut database, &mut observed, NOW), "Settled"), "False VersionTooLow");
+    assert_eq!(rollout(&observed), ("9.7", 2));
     for version in [Some("8.4".to_owned()), None] {
         database.spec.version = version;
-        assert_eq!(plan(&database, &seen, NOW).status.version, "8.4");
+        assert_eq!(plan(&database, &observed, NOW).status.version, "8.4");
     }
 }
 
 #[test]
-fn no_second_server_gets_another_series_while_nobody_serves() {
-    let (mut database, mut seen) = old(json!({}));
-    let view = seen.view.take();
+fn upgrade_does_not_advance_without_a_primary() {
+    let (mut database, mut observed) = before_upgrade(json!({}));
+    let view = observed.view.take();
     for now in [NOW, "2026-01-01T01:00:00Z"] {
-        look(&mut database, &mut seen, now);
-        assert_eq!(servers(&seen).0, "8.4", "{now}");
+        reconcile(&mut database, &mut observed, now);
+        assert_eq!(rollout(&observed).0, "8.4", "{now}");
     }
-    seen.view = view;
-    look(&mut database, &mut seen, NOW);
-    renewed(&mut seen, &[2]);
-    look(&mut database, &mut seen, NOW);
-    seen.view = None;
+    observed.view = view;
+    reconcile(&mut database, &mut observed, NOW);
+    mark_upgraded(&mut observed, &[2]);
+    reconcile(&mut database, &mut observed, NOW);
+    observed.view = None;
     for now in [NOW, "2026-01-01T01:00:00Z"] {
-        look(&mut database, &mut seen, now);
-        assert_eq!(servers(&seen), ("9.7", 2), "{now}");
+        reconcile(&mut database, &mut observed, now);
+        assert_eq!(rollout(&observed), ("9.7", 2), "{now}");
     }
     // Kubernetes itself would finish the roll-out.
     database.spec.running = false;
-    look(&mut database, &mut seen, NOW);
-    assert_eq!(servers(&seen).0, "8.4");
-    decide(&mut database);
+    reconcile(&mut database, &mut observed, NOW);
+    assert_eq!(rollout(&observed).0, "8.4");
+    confirm(&mut database);
     database.spec.running = true;
-    look(&mut database, &mut seen, NOW);
-    assert_eq!(servers(&seen).0, "8.4", "nobody serves yet");
+    reconcile(&mut database, &mut observed, NOW);
+    assert_eq!(rollout(&observed).0, "8.4", "nobody serves yet");
 }
 
 #[test]
-fn an_only_server_that_was_taken_back_too_late_gets_the_newer_one_again() {
-    let (mut database, mut seen) = old(json!({ "members": 1 }));
-    let view = seen.view.as_mut().unwrap();
+fn single_server_rolled_back_too_late_gets_the_new_version_again() {
+    let (mut database, mut observed) = before_upgrade(json!({ "members": 1 }));
+    let view = observed.view.as_mut().unwrap();
     view.members.truncate(1);
     (view.primary, view.members[0].state) = (None, "stopped".to_owned());
-    look(&mut database, &mut seen, NOW);
-    assert_eq!(servers(&seen).0, "8.4", "it may come back");
-    seen.view.as_mut().unwrap().members[0].why_not = format!("must be copied anew: {DATA_OF_NEWER}");
-    look(&mut database, &mut seen, NOW);
-    assert_eq!(servers(&seen).0, "9.7");
+    reconcile(&mut database, &mut observed, NOW);
+    assert_eq!(rollout(&observed).0, "8.4", "it may come back");
+    observed.view.as_mut().unwrap().members[0].why_not = format!("must be copied anew: {DATA_TOO_NEW}");
+    reconcile(&mut database, &mut observed, NOW);
+    assert_eq!(rollout(&observed).0, "9.7");
 }
 
 #[test]
 fn a_version_whose_servers_never_ran_can_be_corrected() {
-    let (mut database, mut seen) = old(json!({}));
-    (seen.view, seen.set.as_mut().unwrap().version) = (None, "97".to_owned());
-    seen.trouble = Some("pod shop-0, container database: ErrImagePull".to_owned());
+    let (mut database, mut observed) = before_upgrade(json!({}));
+    (observed.view, observed.set.as_mut().unwrap().version) = (None, "97".to_owned());
+    observed.trouble = Some("pod shop-0, container database: ErrImagePull".to_owned());
     database.status = Some(super::super::kind::DatabaseStatus { data_version: Some(String::new()), ..Default::default() });
-    assert_eq!(plan(&database, &seen, NOW).status.version, "9.7");
-    seen.trouble = None;
-    assert_eq!(reason(&plan(&database, &seen, NOW), "Settled"), "False VersionTooLow", "they may have run unseen");
+    assert_eq!(plan(&database, &observed, NOW).status.version, "9.7");
+    observed.trouble = None;
+    assert_eq!(reason(&plan(&database, &observed, NOW), "Settled"), "False VersionTooLow", "they may have run unseen");
 }

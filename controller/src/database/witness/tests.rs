@@ -1,6 +1,6 @@
 use super::*;
 use crate::database::plan::tests::{database, healthy, reason};
-use crate::database::{plan as whole, rollout};
+use crate::database::{plan as planner, rollout};
 use crate::inject::{KNOWN, Options, first_pod, inject};
 
 const NOW: &str = "2026-01-01T00:00:00Z";
@@ -21,12 +21,12 @@ fn pair() -> (Database, ObservedState) {
 }
 
 #[test]
-fn a_silent_witness_stops_rollouts_and_drains() {
+fn unreachable_witness_blocks_rollouts_and_drains() {
     let (shop, mut seen) = pair();
     let verdicts = |seen: &ObservedState| {
         let (partition, drains) =
             (rollout::partition(&shop, seen, "new/pods", NOW), seen.view.as_ref().unwrap().evictable("shop", 0, 2));
-        format!("{} {partition} {drains}", reason(&whole::plan(&shop, seen, NOW), "Redundant"))
+        format!("{} {partition} {drains}", reason(&planner::plan(&shop, seen, NOW), "Redundant"))
     };
     assert_eq!(verdicts(&seen), "True AsWanted 1 1");
     seen.view.as_mut().unwrap().members[2].why_not = regent_core::Reason::MemberUnreachable.tag("silent");
@@ -34,7 +34,7 @@ fn a_silent_witness_stops_rollouts_and_drains() {
 }
 
 #[test]
-fn the_witness_restarts_only_while_both_members_stay() {
+fn witness_restarts_only_while_both_members_are_steady() {
     let (mut shop, mut seen) = pair();
     assert_eq!(plan(&shop, &seen, false), (None, Ok(())));
     shop.spec.witness.as_mut().unwrap().node_selector.insert("size".to_owned(), "small".to_owned());

@@ -1,16 +1,16 @@
-//! Pods that have backups, or begin with one.
+//! Pods that take backups or bootstrap from one.
 
 use super::*;
 
-fn with(annotations: Value) -> Value {
+fn annotated(annotations: Value) -> Value {
     let mut pod = mysql();
     pod["metadata"]["annotations"] = annotations;
     pod
 }
 
 fn container<'p>(pod: &'p Value, name: &str) -> &'p Value {
-    let first = pod["spec"]["initContainers"].as_array().unwrap();
-    first.iter().find(|container| container["name"] == name).unwrap()
+    let inits = pod["spec"]["initContainers"].as_array().unwrap();
+    inits.iter().find(|container| container["name"] == name).unwrap()
 }
 
 fn mounts(container: &Value) -> Vec<&str> {
@@ -19,14 +19,14 @@ fn mounts(container: &Value) -> Vec<&str> {
 
 #[test]
 fn the_agent_gets_the_schedule_for_its_journal() {
-    let after = injected(&with(json!({ "regent.dev/backup-store": "s3://b/p", "regent.dev/backup-at": "02:30" })));
+    let after = injected(&annotated(json!({ "regent.dev/backup-store": "s3://b/p", "regent.dev/backup-at": "02:30" })));
     assert_eq!(env(container(&after, "regent-agent"), "REGENT_BACKUP_PLAN")["value"], r#"{"at":"02:30"}"#);
 }
 
 #[test]
-fn the_archive_has_the_servers_programs_memory_of_its_own_and_alone_the_keys_of_the_store() {
+fn archiver_has_the_database_image_own_memory_and_the_only_repository_keys() {
     let all = json!({ "regent.dev/backup-store": "s3://b/p", "regent.dev/backup-secret": "keys", "regent.dev/backup-key-secret": "age", "regent.dev/backup-at": "02:30" });
-    let mut before = with(all);
+    let mut before = annotated(all);
     before["spec"]["containers"][0]["env"] =
         json!([{ "name": "LD_PRELOAD", "value": "jemalloc" }, { "name": "REGENT_CLUSTER", "value": "x" }]);
     let after = injected(&before);
@@ -38,8 +38,8 @@ fn the_archive_has_the_servers_programs_memory_of_its_own_and_alone_the_keys_of_
     assert_eq!(archive["securityContext"], database(&after)["securityContext"]);
     assert_eq!(archive["resources"]["limits"]["memory"], "1Gi");
     let settings: Value = serde_json::from_str(env(archive, "REGENT_BACKUP")["value"].as_str().unwrap()).unwrap();
-    let wanted = json!({ "store": "s3://b/p", "at": "02:30", "options_file": "/etc/regent/backup-secret", "key_file": "/etc/regent/backup-key/key" });
-    assert_eq!(settings, wanted);
+    let expected = json!({ "store": "s3://b/p", "at": "02:30", "options_file": "/etc/regent/backup-secret", "key_file": "/etc/regent/backup-key/key" });
+    assert_eq!(settings, expected);
     assert_eq!(env(archive, "REGENT_SERVER_COMMAND")["value"], "[\"mysqld\"]");
     assert_eq!(
         (&env(archive, "LD_PRELOAD")["value"], &env(archive, "REGENT_CLUSTER")["value"]),
@@ -50,7 +50,7 @@ fn the_archive_has_the_servers_programs_memory_of_its_own_and_alone_the_keys_of_
     {
         assert_eq!(mounts(archive).iter().filter(|mount| **mount == path).count(), 1, "{path}");
     }
-    // Whatever code is in the data runs here, too: nothing that would make it the agent.
+    // Code stored in the data can run here, so the container must not be able to impersonate the agent.
     assert!(mounts(agent(&after)).contains(&"/run/regent-door") && !mounts(archive).contains(&"/run/regent-door"));
     let at = |path: &str| archive["volumeMounts"].as_array().unwrap().iter().find(|mount| mount["mountPath"] == path).unwrap();
     assert_eq!(at("/var/lib/regent")["subPath"], "regent-agent/exchange");
@@ -66,56 +66,56 @@ fn the_archive_has_the_servers_programs_memory_of_its_own_and_alone_the_keys_of_
     assert!(second.patch.is_empty());
 }
 
-/// Kubernetes puts an account's token wherever there is nothing in its place.
+/// Kubernetes mounts the ServiceAccount token unless something else is mounted at its path.
 #[test]
-fn the_archive_has_no_token_for_the_api_server_where_every_container_gets_one() {
-    let place = "/var/run/secrets/kubernetes.io/serviceaccount";
-    for given in [false, true] {
-        let mut before = with(json!({ "regent.dev/backup-store": "s3://b/p", "regent.dev/from": "s3://b/p/shop" }));
-        if given {
-            let token = json!({ "name": "kube-api-access-x", "mountPath": place, "readOnly": true });
+fn archiver_has_no_service_account_token_even_with_automount() {
+    let path = "/var/run/secrets/kubernetes.io/serviceaccount";
+    for automount in [false, true] {
+        let mut before = annotated(json!({ "regent.dev/backup-store": "s3://b/p", "regent.dev/from": "s3://b/p/shop" }));
+        if automount {
+            let token = json!({ "name": "kube-api-access-x", "mountPath": path, "readOnly": true });
             before["spec"]["containers"][0]["volumeMounts"].as_array_mut().unwrap().push(token);
         }
         let after = injected(&before);
-        let there = |name: &str| -> Vec<Value> {
+        let token_volumes = |name: &str| -> Vec<Value> {
             let mounts = container(&after, name)["volumeMounts"].as_array().unwrap().iter();
-            mounts.filter(|mount| mount["mountPath"] == place).map(|mount| mount["name"].clone()).collect()
+            mounts.filter(|mount| mount["mountPath"] == path).map(|mount| mount["name"].clone()).collect()
         };
-        assert_eq!(there("regent-archive"), ["regent-bin"], "{given}");
-        assert_eq!(there("regent-restore"), ["regent-token"], "it asks who founds");
+        assert_eq!(token_volumes("regent-archive"), ["regent-bin"], "{automount}");
+        assert_eq!(token_volumes("regent-restore"), ["regent-token"], "it asks who founds");
     }
 }
 
 #[test]
-fn a_pod_of_class_guaranteed_stays_so_with_backups() {
-    let mut before = with(json!({ "regent.dev/backup-store": "s3://b/p", "regent.dev/backup-memory": "2Gi" }));
+fn guaranteed_pod_keeps_its_qos_class_with_backups() {
+    let mut before = annotated(json!({ "regent.dev/backup-store": "s3://b/p", "regent.dev/backup-memory": "2Gi" }));
     before["spec"]["containers"][0]["resources"] = json!({ "limits": { "cpu": "2", "memory": "4Gi" } });
-    let same = json!({ "cpu": "250m", "memory": "2Gi" });
-    assert_eq!(container(&injected(&before), "regent-archive")["resources"], json!({ "requests": same, "limits": same }));
+    let size = json!({ "cpu": "250m", "memory": "2Gi" });
+    assert_eq!(container(&injected(&before), "regent-archive")["resources"], json!({ "requests": size, "limits": size }));
 }
 
 #[test]
-fn a_cluster_is_founded_upon_a_backup_before_its_agent_starts() {
+fn bootstrap_from_a_backup_runs_before_the_agent() {
     let all = json!({ "regent.dev/backup-store": "s3://b/p", "regent.dev/from": "s3://b/p/shop?at=2026-11-21 10:00:00+01", "regent.dev/from-secret": "keys" });
-    let after = injected(&with(all));
+    let after = injected(&annotated(all));
     let names: Vec<&Value> =
         after["spec"]["initContainers"].as_array().unwrap().iter().map(|container| &container["name"]).collect();
     assert_eq!(names, ["regent-install", "regent-restore", "regent-archive", "regent-agent"]);
     let restore = container(&after, "regent-restore");
-    let wanted = "/regent-bin/regent restore --kubernetes --founds --from shop --store s3://b/p --store-options /etc/regent/from-secret --at";
+    let expected = "/regent-bin/regent restore --kubernetes --founds --from shop --store s3://b/p --store-options /etc/regent/from-secret --at";
     let command: Vec<&str> = restore["command"].as_array().unwrap().iter().map(|word| word.as_str().unwrap()).collect();
-    assert_eq!(command[..command.len() - 1].join(" "), wanted);
+    assert_eq!(command[..command.len() - 1].join(" "), expected);
     assert_eq!(command.last(), Some(&"2026-11-21 10:00:00+01"));
     assert!(restore["restartPolicy"].is_null(), "it ends");
 }
 
 #[test]
-fn a_cluster_is_founded_upon_the_volume_that_a_snapshot_has_given() {
+fn cluster_bootstraps_from_a_snapshot_volume() {
     for (from, expected) in [
         ("snapshot:0a-1b", "/regent-bin/regent volume --kubernetes --founds 0a-1b"),
         ("snapshot:0a+s3://b/p/shop", "/regent-bin/regent volume --kubernetes --founds 0a --from shop --store s3://b/p --latest"),
     ] {
-        let after = injected(&with(json!({ "regent.dev/from": from })));
+        let after = injected(&annotated(json!({ "regent.dev/from": from })));
         let names: Vec<&Value> =
             after["spec"]["initContainers"].as_array().unwrap().iter().map(|container| &container["name"]).collect();
         assert_eq!(names, ["regent-renew", "regent-install", "regent-restore", "regent-agent"]);
@@ -127,7 +127,7 @@ fn a_cluster_is_founded_upon_the_volume_that_a_snapshot_has_given() {
 }
 
 #[test]
-fn a_copy_of_a_volume_is_tried_out_by_a_pod_that_reaches_no_other_data_and_no_api_server() {
+fn snapshot_verification_pod_has_no_other_data_and_no_api_token() {
     let mut before = mysql();
     for (name, volume) in
         [("more", json!({ "persistentVolumeClaim": { "claimName": "more" } })), ("tmp", json!({ "emptyDir": {} }))]
@@ -139,39 +139,39 @@ fn a_copy_of_a_volume_is_tried_out_by_a_pod_that_reaches_no_other_data_and_no_ap
         mounts.push(json!({ "name": name, "mountPath": format!("/{name}") }));
     }
     let live = serde_json::from_value(injected(&before)).unwrap();
-    let made = trial(&live, "0a", &json!({ "dataSource": { "name": "noon" } })).unwrap();
-    let (spec, container) = (&made["spec"], &made["spec"]["containers"][0]);
+    let verifier = verifier_pod(&live, "0a", &json!({ "dataSource": { "name": "noon" } })).unwrap();
+    let (spec, container) = (&verifier["spec"], &verifier["spec"]["containers"][0]);
     let claim = &spec["volumes"].as_array().unwrap().iter().find(|volume| volume["name"] == "data").unwrap()["ephemeral"];
     assert_eq!(claim["volumeClaimTemplate"]["spec"]["dataSource"]["name"], "noon");
     assert!(!spec.to_string().contains("serviceAccountToken") && !spec.to_string().contains("persistentVolumeClaim"));
     let secret = spec["volumes"].as_array().unwrap().iter().find(|volume| volume["name"] == "regent-passwords").unwrap();
     assert!(secret.to_string().contains("replication") && !secret.to_string().contains("ca.key"), "{secret}");
     assert_eq!(container["command"], json!(["/regent-bin/regent", "volume", "--kubernetes", "0a"]));
-    let told = (&env(container, "POD_NAME")["value"], &env(container, "REGENT_SERVER_COMMAND")["value"]);
-    assert_eq!(told, (&json!("db-0"), &json!("[\"mysqld\"]")));
+    let values = (&env(container, "POD_NAME")["value"], &env(container, "REGENT_SERVER_COMMAND")["value"]);
+    assert_eq!(values, (&json!("db-0"), &json!("[\"mysqld\"]")));
     assert!(mounts(container).contains(&"/tmp") && mounts(container).contains(&"/etc/regent/secret"));
     assert!(!mounts(container).contains(&"/more") && !mounts(container).contains(&"/run/regent-door"));
-    // Services and budgets of the cluster would take it for a member.
-    assert!(made["metadata"]["labels"].get("regent.dev/cluster").is_none());
+    // With the label, the cluster's Services and disruption budgets would treat it as a member.
+    assert!(verifier["metadata"]["labels"].get("regent.dev/cluster").is_none());
 }
 
 #[test]
-fn the_archives_part_of_the_agents_own_volume_is_made_before_it_is_mounted() {
-    let mut before = with(json!({ "regent.dev/backup-store": "s3://b/p" }));
+fn exchange_dir_on_a_raft_volume_is_created_before_it_is_mounted() {
+    let mut before = annotated(json!({ "regent.dev/backup-store": "s3://b/p" }));
     let raft = json!({ "name": "regent-raft", "persistentVolumeClaim": { "claimName": "raft-db-0" } });
     before["spec"]["volumes"].as_array_mut().unwrap().push(raft);
     let after = injected(&before);
     let archive = container(&after, "regent-archive")["volumeMounts"].as_array().unwrap().clone();
-    let part = json!({ "name": "regent-raft", "mountPath": "/var/lib/regent", "subPath": "exchange" });
-    assert!(archive.contains(&part), "{archive:?}");
+    let exchange = json!({ "name": "regent-raft", "mountPath": "/var/lib/regent", "subPath": "exchange" });
+    assert!(archive.contains(&exchange), "{archive:?}");
     let install = container(&after, "regent-install");
     assert!(install["command"].as_array().unwrap().windows(2).any(|words| words == [json!("--make"), json!("/state")]));
     assert!(install["volumeMounts"].as_array().unwrap().contains(&json!({ "name": "regent-raft", "mountPath": "/state" })));
 }
 
 #[test]
-fn a_directory_of_backups_is_one_volume_for_all_pods() {
-    let mut before = with(json!({ "regent.dev/backup-store": "file:///backups/a" }));
+fn file_repository_needs_a_shared_volume() {
+    let mut before = annotated(json!({ "regent.dev/backup-store": "file:///backups/a" }));
     assert!(refusal(&before).to_string().contains("add a shared volume named regent-backup"));
     before["spec"]["volumes"]
         .as_array_mut()
@@ -181,8 +181,8 @@ fn a_directory_of_backups_is_one_volume_for_all_pods() {
 }
 
 #[test]
-fn copies_are_made_on_a_volume_of_their_own_where_there_is_one() {
-    let mut before = with(json!({ "regent.dev/backup-store": "s3://b/p" }));
+fn backups_use_the_scratch_volume_if_there_is_one() {
+    let mut before = annotated(json!({ "regent.dev/backup-store": "s3://b/p" }));
     let volumes = before["spec"]["volumes"].as_array_mut().unwrap();
     volumes.push(json!({ "name": "regent-scratch", "emptyDir": {} }));
     let after = injected(&before);
@@ -196,9 +196,9 @@ fn copies_are_made_on_a_volume_of_their_own_where_there_is_one() {
 fn the_archive_container_grows_with_its_settings_and_contradictions_are_refused() {
     let tuned = |name: &str, value: &str| {
         let mut pod = mysql();
-        let usual =
+        let settings =
             [("store", "s3://b"), ("threads", "8"), ("replay-cache-mb", "2000"), ("full-every-days", "360"), (name, value)];
-        for (name, value) in usual {
+        for (name, value) in settings {
             pod["metadata"]["annotations"][format!("regent.dev/backup-{name}")] = json!(value);
         }
         pod

@@ -32,10 +32,10 @@ fn containers() -> impl Strategy<Value = Vec<Value>> {
 }
 
 fn pods() -> impl Strategy<Value = Value> {
-    let first = prop::collection::vec(any::<bool>(), 0..3);
-    (containers(), first, any::<bool>(), prop::option::of(0_i64..3)).prop_map(|(containers, first, own_raft, user)| {
-        let mut made = mysql();
-        made["spec"]["containers"] = json!(containers);
+    let inits = prop::collection::vec(any::<bool>(), 0..3);
+    (containers(), inits, any::<bool>(), prop::option::of(0_i64..3)).prop_map(|(containers, inits, own_raft, user)| {
+        let mut pod = mysql();
+        pod["spec"]["containers"] = json!(containers);
         let sidecar = |(number, native): (usize, &bool)| {
             let mut container = json!({ "name": format!("i{number}"), "image": "busybox" });
             if *native {
@@ -43,20 +43,20 @@ fn pods() -> impl Strategy<Value = Value> {
             }
             container
         };
-        made["spec"]["initContainers"] = first.iter().enumerate().map(sidecar).collect();
+        pod["spec"]["initContainers"] = inits.iter().enumerate().map(sidecar).collect();
         if own_raft {
-            made["spec"]["volumes"].as_array_mut().unwrap().push(json!({ "name": "regent-raft", "hostPath": { "path": "/r" } }));
+            pod["spec"]["volumes"].as_array_mut().unwrap().push(json!({ "name": "regent-raft", "hostPath": { "path": "/r" } }));
         }
         if let Some(uid) = user {
-            made["spec"]["securityContext"] = json!({ "runAsUser": uid });
+            pod["spec"]["securityContext"] = json!({ "runAsUser": uid });
         }
-        made
+        pod
     })
 }
 
 proptest! {
     #[test]
-    fn a_second_look_changes_nothing(pod in pods()) {
+    fn injection_is_idempotent(pod in pods()) {
         if let Ok(first) = inject(&pod, KNOWN, &options()) {
             let once = apply(&pod, &first);
             let second = inject(&once, KNOWN, &options()).unwrap();
@@ -71,13 +71,13 @@ proptest! {
             let before = pod["spec"]["containers"].as_array().unwrap();
             let after = once["spec"]["containers"].as_array().unwrap();
             prop_assert_eq!(before.len(), after.len());
-            // But for what lies on the agent's folder.
-            let uncovered = |mut container: Value| {
-                let covers = |mount: &Value| mount["mountPath"].as_str().is_some_and(|path| path.ends_with("/regent-agent"));
-                container["volumeMounts"].as_array_mut().unwrap().retain(|mount| !covers(mount));
+            // Ignores the mounts that mask the agent's directory.
+            let unmasked = |mut container: Value| {
+                let is_mask = |mount: &Value| mount["mountPath"].as_str().is_some_and(|path| path.ends_with("/regent-agent"));
+                container["volumeMounts"].as_array_mut().unwrap().retain(|mount| !is_mask(mount));
                 container
             };
-            let changed = before.iter().zip(after).filter(|(before, after)| **before != uncovered((*after).clone())).count();
+            let changed = before.iter().zip(after).filter(|(before, after)| **before != unmasked((*after).clone())).count();
             prop_assert_eq!(changed, 1);
             for (list, added) in [("volumes", 5..=6), ("initContainers", 2..=2)] {
                 let (before, after) = (pod["spec"][list].as_array().unwrap(), once["spec"][list].as_array().unwrap());
@@ -88,7 +88,7 @@ proptest! {
     }
 
     #[test]
-    fn a_refusal_always_says_something(pod in pods()) {
+    fn every_refusal_has_a_message_and_a_reason_code(pod in pods()) {
         if let Err(refusal) = inject(&pod, KNOWN, &options()) {
             prop_assert!(refusal.to_string().len() > 40 && refusal.reason().chars().all(char::is_alphanumeric));
         }

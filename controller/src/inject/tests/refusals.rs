@@ -1,8 +1,8 @@
-//! Each refusal, and that it says what to do.
+//! Each refusal and its remedy.
 
 use super::*;
 
-/// Refused for `reason`, in words that contain `remedy`.
+/// Asserts that `pod` is refused for `reason`, with a message that contains `remedy`.
 fn refused(pod: &Value, reason: &str, remedy: &str) {
     let refusal = refusal(pod);
     assert_eq!(refusal.reason(), reason, "{refusal}");
@@ -10,7 +10,7 @@ fn refused(pod: &Value, reason: &str, remedy: &str) {
 }
 
 #[test]
-fn a_pod_that_no_stateful_set_made_is_refused() {
+fn pod_without_a_stateful_set_is_refused() {
     let mut pod = mysql();
     pod["metadata"]["ownerReferences"][0]["kind"] = json!("ReplicaSet");
     refused(&pod, "NotOfStatefulSet", "pod template");
@@ -19,12 +19,12 @@ fn a_pod_that_no_stateful_set_made_is_refused() {
 }
 
 #[test]
-fn a_pod_that_is_no_database_is_refused() {
+fn pod_without_a_database_is_refused() {
     refused(&pod("nginx:1", "/srv"), "NoDatabaseContainer", "nginx:1");
 }
 
 #[test]
-fn an_unknown_image_is_refused_and_told_which_annotations_to_add() {
+fn unknown_image_is_refused_with_the_annotations_to_add() {
     let mut unknown = pod("acme/db:3", "/srv");
     unknown["metadata"]["annotations"] = json!({ "regent.dev/engine": "mysql" });
     refused(&unknown, "UnknownImage", "regent.dev/entrypoint");
@@ -62,7 +62,7 @@ fn a_command_that_hides_the_server_is_refused() {
 }
 
 #[test]
-fn an_argument_made_of_a_value_that_nobody_can_read_here_is_refused() {
+fn argument_with_an_unresolvable_variable_is_refused() {
     let mut pod = mysql();
     pod["spec"]["containers"][0]["args"] = json!(["--max-connections=$(MANY)"]);
     pod["spec"]["containers"][0]["env"] = json!([{ "name": "MANY", "value": "500" }]);
@@ -89,7 +89,7 @@ fn a_pod_without_a_volume_for_its_data_is_refused() {
 }
 
 #[test]
-fn a_volume_that_goes_with_the_pod_or_cannot_be_written_is_refused() {
+fn ephemeral_or_read_only_data_volume_is_refused() {
     for volume in [json!({ "emptyDir": {} }), json!({ "ephemeral": {} }), json!({ "configMap": { "name": "c" } })] {
         let mut pod = mysql();
         pod["spec"]["volumes"][0] = volume;
@@ -103,9 +103,9 @@ fn a_volume_that_goes_with_the_pod_or_cannot_be_written_is_refused() {
 
 #[test]
 fn an_unknown_user_and_root_are_refused() {
-    let mut own = pod("acme/db:3", "/var/lib/mysql");
-    own["metadata"]["annotations"] = json!({ "regent.dev/engine": "mysql", "regent.dev/entrypoint": "[\"mysqld\"]" });
-    refused(&own, "NoUser", "securityContext.runAsUser");
+    let mut custom = pod("acme/db:3", "/var/lib/mysql");
+    custom["metadata"]["annotations"] = json!({ "regent.dev/engine": "mysql", "regent.dev/entrypoint": "[\"mysqld\"]" });
+    refused(&custom, "NoUser", "securityContext.runAsUser");
     let mut root = mysql();
     root["spec"]["securityContext"] = json!({ "runAsUser": 0 });
     refused(&root, "RunsAsRoot", "runAsUser");
@@ -124,7 +124,7 @@ fn a_taken_port_is_refused() {
 }
 
 #[test]
-fn a_port_of_a_native_sidecar_is_taken_and_one_of_an_init_container_that_ends_is_not() {
+fn port_conflicts_with_a_native_sidecar_but_not_with_an_init_container() {
     let mut pod = mysql();
     pod["spec"]["initContainers"] = json!([{ "name": "x", "image": "x", "ports": [{ "containerPort": 8008 }] }]);
     injected(&pod);
@@ -150,7 +150,7 @@ fn a_cluster_name_that_is_too_long_is_refused() {
 }
 
 #[test]
-fn annotations_that_cannot_be_obeyed_are_refused() {
+fn invalid_annotations_are_refused() {
     for (name, value) in [
         ("regent.dev/engine", "oracle"),
         ("regent.dev/entrypoint", "mysqld"),
@@ -174,7 +174,7 @@ fn annotations_that_cannot_be_obeyed_are_refused() {
 }
 
 #[test]
-fn a_setting_that_postgres_does_not_have_is_refused_before_an_agent_would() {
+fn setting_unsupported_by_postgres_is_refused_at_admission() {
     let mut pod = mysql();
     pod["spec"]["containers"][0]["image"] = json!("postgres:17");
     pod["metadata"]["annotations"] =
@@ -183,13 +183,13 @@ fn a_setting_that_postgres_does_not_have_is_refused_before_an_agent_would() {
 }
 
 #[test]
-fn an_object_that_is_no_pod_is_refused() {
+fn unreadable_pod_is_refused() {
     refused(&json!({ "metadata": {} }), "UnreadablePod", "spec");
     refused(&json!({ "spec": { "containers": 7 } }), "UnreadablePod", "cannot be read");
 }
 
 #[test]
-fn a_server_setting_that_is_regents_own_is_refused_before_any_pod_is_replaced() {
+fn regent_managed_parameter_is_refused_at_admission() {
     let mut pod = mysql();
     pod["spec"]["containers"][0]["args"] = json!(["--server-id=7"]);
     refused(&pod, "ServerSetting", "'server_id' is managed by Regent: remove it");

@@ -1,4 +1,4 @@
-//! What pods with sizes of their own are given.
+//! Injection into pods that set their own resources.
 
 use super::*;
 
@@ -13,37 +13,37 @@ fn added(pod: &Value) -> Value {
 }
 
 #[test]
-fn a_pod_of_class_guaranteed_stays_so() {
+fn guaranteed_pod_keeps_its_qos_class() {
     let size = json!({ "cpu": "2", "memory": "4Gi" });
-    let same = json!({ "cpu": "250m", "memory": "128Mi" });
+    let expected = json!({ "cpu": "250m", "memory": "128Mi" });
     for pod in [sized(&size, &size), sized(&Value::Null, &size)] {
         let after = injected(&pod);
         assert_eq!(database(&after)["resources"], pod["spec"]["containers"][0]["resources"]);
         for container in after["spec"]["initContainers"].as_array().unwrap() {
-            assert_eq!(container["resources"], json!({ "requests": same, "limits": same }), "{}", container["name"]);
+            assert_eq!(container["resources"], json!({ "requests": expected, "limits": expected }), "{}", container["name"]);
         }
     }
-    let mut routes = sized(&size, &size);
-    routes["metadata"]["annotations"] = json!({ "regent.dev/router-endpoint": "true" });
-    assert_eq!(added(&routes)["requests"]["cpu"], "1", "clients come through the agent");
+    let mut routing = sized(&size, &size);
+    routing["metadata"]["annotations"] = json!({ "regent.dev/router-endpoint": "true" });
+    assert_eq!(added(&routing)["requests"]["cpu"], "1", "clients come through the agent");
     let unlimited = Options { resources: json!({}), ..options() };
-    let after = apply(&routes, &inject(&routes, KNOWN, &unlimited).unwrap());
-    assert_eq!(agent(&after)["resources"]["limits"], same, "what nobody limits is enough");
+    let after = apply(&routing, &inject(&routing, KNOWN, &unlimited).unwrap());
+    assert_eq!(agent(&after)["resources"]["limits"], expected, "what nobody limits is enough");
 }
 
 #[test]
-fn other_pods_get_what_the_operator_says() {
+fn other_pods_get_the_configured_resources() {
     let size = json!({ "cpu": "2", "memory": "4Gi" });
-    let mut beside = sized(&size, &size);
-    beside["spec"]["containers"].as_array_mut().unwrap().push(json!({ "name": "exporter", "image": "exporter:1" }));
-    for pod in [mysql(), sized(&json!({ "cpu": "1", "memory": "4Gi" }), &size), beside] {
+    let mut with_exporter = sized(&size, &size);
+    with_exporter["spec"]["containers"].as_array_mut().unwrap().push(json!({ "name": "exporter", "image": "exporter:1" }));
+    for pod in [mysql(), sized(&json!({ "cpu": "1", "memory": "4Gi" }), &size), with_exporter] {
         assert_eq!(added(&pod), options().resources);
     }
 }
 
-/// The API server refuses a pod whose containers ask for more than the pod does, or one of which is allowed more.
+/// The API server rejects a pod if its containers' total request, or any container's limit, exceeds the pod's.
 #[test]
-fn resources_of_the_pod_itself_grow_by_what_is_added() {
+fn pod_level_resources_grow_by_the_injected_containers() {
     let mut pod = sized(&json!({ "cpu": "2", "memory": "4Gi" }), &Value::Null);
     pod["spec"]["resources"] = json!({ "requests": { "cpu": "2", "memory": "4Gi" }, "limits": { "cpu": "3" } });
     let grown = json!({ "requests": { "cpu": "2050m", "memory": "4160Mi" }, "limits": { "cpu": "4" } });
@@ -56,14 +56,14 @@ fn resources_of_the_pod_itself_grow_by_what_is_added() {
 }
 
 #[test]
-fn an_agent_that_hangs_does_not_have_the_time_of_a_hand_over() {
+fn hung_agent_gets_a_short_grace_period() {
     let after = injected(&mysql());
     assert_eq!(agent(&after)["livenessProbe"]["terminationGracePeriodSeconds"], 10);
     assert!(agent(&after)["readinessProbe"]["terminationGracePeriodSeconds"].is_null(), "the API server refuses it there");
 }
 
 #[test]
-fn slow_proxies_are_told_to_the_agent() {
+fn kube_proxy_sync_period_is_passed_to_the_agent() {
     let slow = Options { proxies_sync_seconds: Some(10), ..options() };
     let after = apply(&mysql(), &inject(&mysql(), KNOWN, &slow).unwrap());
     assert_eq!(env(agent(&after), "REGENT_PROXIES_SYNC_SECONDS")["value"], "10");

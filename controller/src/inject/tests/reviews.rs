@@ -1,4 +1,4 @@
-//! What the API server is told about StatefulSets, whose pods come later.
+//! Admission reviews of StatefulSets, before their pods exist.
 
 use super::*;
 use crate::inject::review::{Answer, Outcome, answer};
@@ -27,20 +27,20 @@ fn change(operation: &str, old: &Value, set: &Value) -> Answer {
 }
 
 #[test]
-fn a_template_whose_pods_would_be_refused_is_refused_in_the_same_words() {
+fn template_is_refused_with_the_same_message_as_its_pods() {
     let mut bad = set();
     bad["spec"]["template"]["spec"]["containers"][0]["image"] = json!("acme/db:1");
     for operation in ["CREATE", "UPDATE"] {
         let answer = review(operation, &bad);
-        let said = answer.review["response"]["status"]["message"].as_str().unwrap().to_owned();
+        let message = answer.review["response"]["status"]["message"].as_str().unwrap().to_owned();
         assert_eq!(answer.review["response"]["allowed"], false);
-        assert_eq!(said, format!("regent: {}", refusal(&pod("acme/db:1", "/var/lib/mysql"))));
+        assert_eq!(message, format!("regent: {}", refusal(&pod("acme/db:1", "/var/lib/mysql"))));
         assert!(matches!(answer.outcome, Outcome::Judged { refusal: Some(_) }));
     }
 }
 
 #[test]
-fn a_good_template_is_allowed_and_not_changed_and_its_warnings_reach_who_applies_it() {
+fn valid_template_is_allowed_unchanged_with_its_warnings() {
     let mut probed = set();
     probed["spec"]["template"]["spec"]["containers"][0]["livenessProbe"] = json!({ "exec": { "command": ["true"] } });
     let answer = review("UPDATE", &probed);
@@ -50,7 +50,7 @@ fn a_good_template_is_allowed_and_not_changed_and_its_warnings_reach_who_applies
 }
 
 #[test]
-fn a_stateful_set_that_does_not_ask_for_regent_is_not_judged() {
+fn stateful_set_without_the_inject_label_is_skipped() {
     let mut other = set();
     other["spec"]["template"]["metadata"]["labels"] = json!({ "app": "db" });
     other["spec"]["template"]["spec"]["containers"][0]["image"] = json!("nginx:1");
@@ -60,30 +60,30 @@ fn a_stateful_set_that_does_not_ask_for_regent_is_not_judged() {
 }
 
 #[test]
-fn a_claim_takes_the_place_of_a_volume_of_its_name() {
+fn claim_template_replaces_a_volume_of_the_same_name() {
     let mut set = set();
     set["spec"]["template"]["spec"]["volumes"] = json!([{ "name": "data", "emptyDir": {} }]);
     assert_eq!(review("CREATE", &set).review["response"]["allowed"], true);
 }
 
 #[test]
-fn a_database_that_runs_without_regent_is_not_ended_for_an_empty_one_unasked() {
+fn running_unmanaged_database_is_not_replaced_without_consent() {
     let mut old = set();
     old["spec"]["template"]["metadata"]["labels"] = json!({ "app": "db" });
     let refused = change("UPDATE", &old, &set());
-    let said = refused.review["response"]["status"]["message"].as_str().unwrap_or_default();
-    assert!(said.contains("dump it first") && said.contains("regent.dev/existing-data: leave"), "{said}");
+    let message = refused.review["response"]["status"]["message"].as_str().unwrap_or_default();
+    assert!(message.contains("dump it first") && message.contains("regent.dev/existing-data: leave"), "{message}");
 
-    let mut meant = set();
-    meant["spec"]["template"]["metadata"]["annotations"] = json!({ "regent.dev/existing-data": "leave" });
-    assert_eq!(change("UPDATE", &old, &meant).review["response"]["allowed"], true);
+    let mut consented = set();
+    consented["spec"]["template"]["metadata"]["annotations"] = json!({ "regent.dev/existing-data": "leave" });
+    assert_eq!(change("UPDATE", &old, &consented).review["response"]["allowed"], true);
     assert_eq!(change("UPDATE", &set(), &set()).review["response"]["allowed"], true, "it had Regent before");
     old["spec"]["replicas"] = json!(0);
     assert_eq!(change("UPDATE", &old, &set()).review["response"]["allowed"], true, "nothing runs");
 }
 
 #[test]
-fn who_takes_regent_away_from_a_stateful_set_that_wants_pods_is_noticed() {
+fn removing_the_inject_label_is_detected_unless_scaled_to_zero() {
     let mut without = set();
     without["spec"]["template"]["metadata"]["labels"] = json!({ "app": "db" });
     assert_eq!(change("UPDATE", &set(), &without).outcome, Outcome::Leaves);
@@ -92,18 +92,18 @@ fn who_takes_regent_away_from_a_stateful_set_that_wants_pods_is_noticed() {
 }
 
 #[test]
-fn only_pods_that_a_stateful_set_made_or_left_behind_may_be_old_databases() {
+fn only_stateful_set_pods_and_orphans_count_as_unmanaged_databases() {
     let mut pod = mysql();
-    let runs_without = |pod: &Value| crate::inject::runs_without(&serde_json::from_value(pod.clone()).unwrap());
-    assert!(runs_without(&pod) && !runs_without(&injected(&pod)));
+    let is_unmanaged = |pod: &Value| crate::inject::runs_unmanaged(&serde_json::from_value(pod.clone()).unwrap());
+    assert!(is_unmanaged(&pod) && !is_unmanaged(&injected(&pod)));
     pod["metadata"]["ownerReferences"][0]["kind"] = json!("Job");
-    assert!(!runs_without(&pod));
+    assert!(!is_unmanaged(&pod));
     pod["metadata"].as_object_mut().unwrap().remove("ownerReferences");
-    assert!(runs_without(&pod), "orphaned");
+    assert!(is_unmanaged(&pod), "orphaned");
 }
 
 #[test]
-fn who_applies_a_template_hears_of_a_data_folder_that_nobody_can_look_at() {
+fn data_mount_with_sub_path_expr_causes_a_warning() {
     let mut hidden = set();
     hidden["spec"]["template"]["spec"]["containers"][0]["volumeMounts"][0]["subPathExpr"] = json!("$(POD_NAME)");
     let warning = review("CREATE", &hidden).review["response"]["warnings"][0].clone();

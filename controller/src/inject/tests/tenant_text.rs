@@ -20,11 +20,11 @@ fn member(text: &str) -> Value {
     pod
 }
 
-/// Those of the injected member, its snapshot check and its disposal job.
+/// The containers of the injected member, its snapshot verification pod and its disposal job.
 fn containers(member: &Value) -> Vec<Value> {
     let member = injected(member);
     let live = serde_json::from_value(member.clone()).unwrap();
-    let (check, (_, disposal)) = (trial(&live, "0a", &json!({})).unwrap(), disposer(&live, "db", "id").unwrap());
+    let (check, (_, disposal)) = (verifier_pod(&live, "0a", &json!({})).unwrap(), disposer(&live, "db", "id").unwrap());
     let lists = [&member["spec"], &check["spec"], &disposal].map(|spec| [&spec["initContainers"], &spec["containers"]]);
     lists.into_iter().flatten().filter_map(Value::as_array).flatten().cloned().collect()
 }
@@ -54,7 +54,7 @@ fn the_templates_own_variables_and_entrypoint_keep_their_meaning() {
     pod["spec"]["containers"][0]["env"] = json!([{ "name": "MYSQL_PASSWORD", "value": "a$$b$c" }, reference]);
     pod["metadata"]["annotations"]["regent.dev/entrypoint"] = json!(r#"["mysqld", "--report-host=$(COPY)"]"#);
     let after = injected(&pod);
-    assert_eq!(program(&after), ["mysqld", "--report-host=$(COPY)"]);
+    assert_eq!(server_command(&after), ["mysqld", "--report-host=$(COPY)"]);
     assert!(expanded(agent(&after)).contains(&"a$b$c".to_owned()));
     assert_eq!(containers(&pod).iter().filter(|one| one["env"].is_array() && *env(one, "COPY") == reference).count(), 4);
 }

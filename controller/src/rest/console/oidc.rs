@@ -48,7 +48,7 @@ pub(super) struct Flow {
     verifier: String,
 }
 
-/// What renews a login.
+/// The data needed to renew a login.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Renewal {
     refresh_token: String,
@@ -200,13 +200,13 @@ async fn fetch(request: RequestBuilder) -> Result<Value, Problem> {
     }
 }
 
-fn refused(why: &str) -> Problem {
-    Problem::new(StatusCode::UNAUTHORIZED, why, "log in again")
+fn refused(cause: &str) -> Problem {
+    Problem::new(StatusCode::UNAUTHORIZED, cause, "log in again")
 }
 
-fn unavailable(why: impl Display) -> Problem {
+fn unavailable(cause: impl Display) -> Problem {
     let remedy = "log in with a token, and check the provider and the chart's console.oidc";
-    Problem::logged(StatusCode::BAD_GATEWAY, "cannot use the identity provider", why, remedy)
+    Problem::logged(StatusCode::BAD_GATEWAY, "cannot use the identity provider", cause, remedy)
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::cluster::trust::Trust;
 use crate::http::{Reply, reply};
 use crate::rest::problem::Problem;
-use crate::rest::{bearer, read, route};
+use crate::rest::{bearer, read_json, route};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// A lost node's replica stays in the Service for a while, and that is when the console is needed.
@@ -33,14 +33,14 @@ impl Relay {
     /// A request is sent once.
     pub(super) async fn forward(&self, request: Request<Incoming>) -> Result<Reply, Problem> {
         let (head, body) = request.into_parts();
-        let (header, body) = (bearer(&head.headers)?, Value::from(read(body).await?));
+        let (header, body) = (bearer(&head.headers)?, Value::from(read_json(body).await?));
         let token = header.to_str().ok().and_then(|header| header.split_once(' ')).map(|(_, token)| token);
         let (query, client) = (head.uri.query().unwrap_or_default(), head.extensions.get::<IpAddr>().map(IpAddr::to_string));
         // Of two parameters with one name, the last counts.
         let path = format!("{}?{query}&{CLIENT_ADDRESS}={}", head.uri.path(), client.unwrap_or_default());
-        let connection = self.connect().await.map_err(|why| {
+        let connection = self.connect().await.map_err(|error| {
             let detail = "cannot reach the console's gateway";
-            Problem::logged(StatusCode::SERVICE_UNAVAILABLE, detail, why, "check the gateway's pods in Regent's namespace")
+            Problem::logged(StatusCode::SERVICE_UNAVAILABLE, detail, error, "check the gateway's pods in Regent's namespace")
         })?;
         let request = regent_client::Request { method: head.method.clone(), path: &path, token, body: Some(&body) };
         let answer = connection.send(&self.address, request).await.map_err(|error| {
@@ -53,7 +53,7 @@ impl Relay {
 
     async fn connect(&self) -> Result<Connection, String> {
         let ca = tokio::fs::read_to_string(&self.ca_file).await.map_err(|error| format!("cannot read its CA: {error}"))?;
-        let tls = (Trust::by(Some(&ca)).connector().clone(), ServerName::try_from("gateway").expect("a valid DNS name"));
+        let tls = (Trust::from_pem(Some(&ca)).connector().clone(), ServerName::try_from("gateway").expect("a valid DNS name"));
         let mut failure = format!("no connection within {CONNECT_TIMEOUT:?}");
         for _ in 0..CONNECT_ATTEMPTS {
             match timeout(CONNECT_TIMEOUT, Connection::open(self.address.as_str(), Some(tls.clone()))).await {

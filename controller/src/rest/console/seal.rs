@@ -14,7 +14,7 @@ use crate::rest::problem::Problem;
 /// Distinguishes a session from a Kubernetes token.
 pub(super) const PREFIX: &str = "regent~";
 
-/// A value opens only for the purpose that it was closed for.
+/// A value decrypts only for the purpose that it was encrypted for.
 #[derive(Clone, Copy)]
 pub(super) enum Purpose {
     Session = 0,
@@ -30,8 +30,8 @@ impl Seal {
         Self(LessSafeKey::new(extracted.expand(&[], &CHACHA20_POLY1305).expect("HKDF can produce one key").into()))
     }
 
-    pub(super) fn close(&self, purpose: Purpose, value: &impl Serialize, ends_ms: u64) -> String {
-        let (nonce, mut bytes) = (rand::random::<[u8; NONCE_LEN]>(), json!([value, ends_ms]).to_string().into_bytes());
+    pub(super) fn encrypt(&self, purpose: Purpose, value: &impl Serialize, expires_ms: u64) -> String {
+        let (nonce, mut bytes) = (rand::random::<[u8; NONCE_LEN]>(), json!([value, expires_ms]).to_string().into_bytes());
         self.0
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from([purpose as u8]), &mut bytes)
             .expect("a token is far below the cipher's size limit");
@@ -40,7 +40,7 @@ impl Seal {
 
     /// The value and its expiry.
     pub(super) fn open<T: DeserializeOwned>(&self, purpose: Purpose, text: &str, now_ms: u64) -> Result<(T, u64), Problem> {
-        let valid = self.decrypt(purpose, text).filter(|(_, ends_ms)| now_ms < *ends_ms);
+        let valid = self.decrypt(purpose, text).filter(|(_, expires_ms)| now_ms < *expires_ms);
         valid.ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "the login has expired", "log in again"))
     }
 
@@ -57,13 +57,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_opens_only_whole_in_time_and_with_its_key_and_purpose() {
-        let closed = Seal::derive(b"a").close(Purpose::Session, &7, 100);
+    fn value_opens_only_if_intact_unexpired_and_with_its_key_and_purpose() {
+        let sealed = Seal::derive(b"a").encrypt(Purpose::Session, &7, 100);
         let open = |key: &[u8], purpose, text: &str, now_ms| Seal::derive(key).open::<u8>(purpose, text, now_ms).ok();
-        assert_eq!(open(b"a", Purpose::Session, &closed, 99), Some((7, 100)));
-        assert_eq!(open(b"a", Purpose::Session, &closed, 100), None);
-        assert_eq!(open(b"a", Purpose::Renewal, &closed, 0), None);
-        assert_eq!(open(b"b", Purpose::Session, &closed, 0), None);
-        assert!((0..closed.len()).all(|length| open(b"a", Purpose::Session, &closed[..length], 0).is_none()));
+        assert_eq!(open(b"a", Purpose::Session, &sealed, 99), Some((7, 100)));
+        assert_eq!(open(b"a", Purpose::Session, &sealed, 100), None);
+        assert_eq!(open(b"a", Purpose::Renewal, &sealed, 0), None);
+        assert_eq!(open(b"b", Purpose::Session, &sealed, 0), None);
+        assert!((0..sealed.len()).all(|length| open(b"a", Purpose::Session, &sealed[..length], 0).is_none()));
     }
 }

@@ -129,7 +129,7 @@ export interface Report {
   missing: Missing[];
 }
 
-// Kubernetes only: controller/src/database/kind.rs, as controller/src/rest/answer.rs flattens it.
+// Kubernetes only: controller/src/database/kind.rs, as controller/src/rest/render.rs flattens it.
 
 export type DatabaseName = { namespace: string; name: string };
 export type Condition = { type: string; status: string; reason: string; message: string; lastTransitionTime: string };

@@ -11,97 +11,93 @@ use crate::message::PeerSummary;
 use crate::position::Position;
 use crate::time::Clocks;
 
-/// A replica that has come no closer for so long counts, however far it is behind.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// The same for one that holds everything, and whose applier comes no closer: no commit waits for that, and a second copy is worth more
-/// than a quick failover.
-const PATIENCE_WITH_APPLIER: Duration = Duration::from_secs(3);
-/// A failover to a replica may wait so long for its applier.
+/// A replica that has not gained for this long counts as caught up, however far behind it is.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same if only its applier lags. Commits do not wait for that, and a second copy matters more than a quick failover.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The apply lag that is acceptable in a failover.
 const APPLY_MAX_MS: u64 = 1000;
-/// Between two marks.
-const MARK_EACH: Duration = Duration::from_millis(100);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What the serving server held lately, and who is behind that.
+/// The primary's recent positions, and the replicas that are behind them.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// Oldest first; whoever holds one of them has caught up.
-    marks: VecDeque<(Clocks, Position)>,
+    /// Oldest first. A replica that has any of these positions has caught up.
+    samples: VecDeque<(Clocks, Position)>,
     behind: BTreeMap<MemberId, Behind>,
 }
 
 /// A replica that streams and is behind.
 #[derive(Clone, Copy, Debug)]
 struct Behind {
-    /// When it last came closer.
-    closer: Clocks,
-    /// When it last streamed: a short break is no new start.
-    streamed: Clocks,
-    /// The least that it lacked, as [`Position::missing_from`] counts, and the least lag of its applier, ms.
-    least: (u64, u64),
+    /// When it last gained on the primary.
+    gained_at: Clocks,
+    /// A short interruption of the stream does not restart the timeout.
+    streamed_at: Clocks,
+    /// Its smallest distance so far, as [`Position::missing_from`] counts it, and its smallest apply lag in ms.
+    min_lag: (u64, u64),
 }
 
-/// How far a replica is.
+/// A replica's catch-up progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Progress {
-    /// It lacks what was written while it was away.
+    /// It lacks what was written while it was disconnected.
     Behind,
-    /// It holds all but the last moments, and has yet to apply it.
+    /// It has received all but the latest writes, and has yet to apply them.
     Received,
-    /// And has applied it.
+    /// It has also applied them.
     Applied,
 }
 
-// === impl Backlog ===
-
 impl Backlog {
-    /// Nothing is known yet of what the server holds.
+    /// Whether the primary's position is still unknown.
     pub(super) fn is_empty(&self) -> bool {
-        self.marks.is_empty()
+        self.samples.is_empty()
     }
 
-    /// The serving server holds `position`. What it held more than `window` ago is forgotten. `false`: nothing new.
-    pub(super) fn mark(&mut self, now: Clocks, position: &Position, window: Duration) -> bool {
-        if self.marks.back().is_some_and(|(at, _)| now.at_least_since(*at) < MARK_EACH) {
+    /// Records the primary's position and drops samples older than `window`. Returns `false` if the last one is too recent.
+    pub(super) fn sample(&mut self, now: Clocks, position: &Position, window: Duration) -> bool {
+        if self.samples.back().is_some_and(|(at, _)| now.at_least_since(*at) < SAMPLE_INTERVAL) {
             return false;
         }
-        self.marks.retain(|(at, _)| now.at_least_since(*at) < window);
-        self.marks.push_back((now, position.clone()));
+        self.samples.retain(|(at, _)| now.at_least_since(*at) < window);
+        self.samples.push_back((now, position.clone()));
         true
     }
 
-    /// Looks at a replica that streams, by its newest report.
-    pub(super) fn look(&mut self, now: Clocks, member: MemberId, report: Option<&PeerSummary>) {
+    /// Updates a streaming replica's progress from its newest report.
+    pub(super) fn observe(&mut self, now: Clocks, member: MemberId, report: Option<&PeerSummary>) {
         let reported = self.reported(report);
         if reported == Progress::Applied {
             self.behind.remove(&member);
             return;
         }
-        let (lacks, lag) = self.distance(report);
-        // What it lacks of the last moments is a matter of when it was asked.
-        let least = (if reported == Progress::Received { 0 } else { lacks }, lag);
-        let start = Behind { closer: now, streamed: now, least };
+        let (missing, lag) = self.distance(report);
+        // How many of the latest writes it lacks depends only on when it was polled.
+        let min_lag = (if reported == Progress::Received { 0 } else { missing }, lag);
+        let start = Behind { gained_at: now, streamed_at: now, min_lag };
         let behind = self.behind.entry(member).or_insert(start);
-        if now.at_least_since(behind.streamed) >= PATIENCE {
+        if now.at_least_since(behind.streamed_at) >= CATCH_UP_TIMEOUT {
             *behind = start;
         }
-        behind.streamed = now;
-        if least.0 < behind.least.0 || least.1 < behind.least.1 {
-            behind.closer = now;
-            behind.least = (least.0.min(behind.least.0), least.1.min(behind.least.1));
+        behind.streamed_at = now;
+        if min_lag.0 < behind.min_lag.0 || min_lag.1 < behind.min_lag.1 {
+            behind.gained_at = now;
+            behind.min_lag = (min_lag.0.min(behind.min_lag.0), min_lag.1.min(behind.min_lag.1));
         }
     }
 
-    /// How far a replica that streams is, or counts as.
+    /// A streaming replica's progress. One that has stopped gaining counts as caught up.
     pub(super) fn progress(&self, now: Clocks, member: MemberId, report: Option<&PeerSummary>) -> Progress {
         let reported = self.reported(report);
-        let patience = if reported == Progress::Received { PATIENCE_WITH_APPLIER } else { PATIENCE };
-        let hopeless = self.behind.get(&member).is_some_and(|behind| now.at_least_since(behind.closer) >= patience);
-        if hopeless { Progress::Applied } else { reported }
+        let timeout = if reported == Progress::Received { APPLY_TIMEOUT } else { CATCH_UP_TIMEOUT };
+        let timed_out = self.behind.get(&member).is_some_and(|behind| now.at_least_since(behind.gained_at) >= timeout);
+        if timed_out { Progress::Applied } else { reported }
     }
 
     fn reported(&self, report: Option<&PeerSummary>) -> Progress {
-        let Some(PeerSummary { position: Some(held), lag_ms, .. }) = report else { return Progress::Behind };
-        match self.marks.iter().any(|(_, mark)| held.contains(mark)) {
+        let Some(PeerSummary { position: Some(received), lag_ms, .. }) = report else { return Progress::Behind };
+        match self.samples.iter().any(|(_, sample)| received.contains(sample)) {
             false => Progress::Behind,
             true if lag_ms.is_some_and(|lag| lag > APPLY_MAX_MS) => Progress::Received,
             true => Progress::Applied,
@@ -109,10 +105,10 @@ impl Backlog {
     }
 
     fn distance(&self, report: Option<&PeerSummary>) -> (u64, u64) {
-        let newest = self.marks.back().map(|(_, mark)| mark);
-        let held = report.and_then(|report| report.position.as_ref());
-        let lacks = held.zip(newest).and_then(|(held, newest)| held.missing_from(newest));
-        (lacks.unwrap_or(u64::MAX), report.and_then(|report| report.lag_ms).unwrap_or(u64::MAX))
+        let newest = self.samples.back().map(|(_, sample)| sample);
+        let received = report.and_then(|report| report.position.as_ref());
+        let missing = received.zip(newest).and_then(|(received, newest)| received.missing_from(newest));
+        (missing.unwrap_or(u64::MAX), report.and_then(|report| report.lag_ms).unwrap_or(u64::MAX))
     }
 }
 
@@ -135,7 +131,7 @@ mod tests {
         Position::Mysql(set)
     }
 
-    fn report(held: u64, lag_ms: u64) -> PeerSummary {
+    fn report(received: u64, lag_ms: u64) -> PeerSummary {
         PeerSummary {
             stalled: false,
             member: B,
@@ -144,33 +140,33 @@ mod tests {
             acknowledges: false,
             followed: Epoch(1),
             wants_reclone: false,
-            position: Some(position(held)),
+            position: Some(position(received)),
             lag_ms: Some(lag_ms),
             unapplied: None,
             receives: false,
-            memory: crate::message::Memory::Whole,
+            memory: crate::message::AckedWrites::Whole,
             wrong: false,
         }
     }
 
-    /// The primary writes 100 transactions a second, the replica holds `held(second)` of them.
-    fn stream(backlog: &mut Backlog, seconds: std::ops::Range<u64>, held: impl Fn(u64) -> u64) -> Progress {
+    /// The primary writes 100 transactions a second, and the replica has `received(second)` of them.
+    fn stream(backlog: &mut Backlog, seconds: std::ops::Range<u64>, received: impl Fn(u64) -> u64) -> Progress {
         let mut progress = Progress::Behind;
         for second in seconds {
-            backlog.mark(at(second * 1000), &position(10_000 + 100 * second), WINDOW);
-            let report = report(1 + held(second), 0);
-            backlog.look(at(second * 1000), B, Some(&report));
+            backlog.sample(at(second * 1000), &position(10_000 + 100 * second), WINDOW);
+            let report = report(1 + received(second), 0);
+            backlog.observe(at(second * 1000), B, Some(&report));
             progress = backlog.progress(at(second * 1000), B, Some(&report));
         }
         progress
     }
 
     #[test]
-    fn a_replica_has_caught_up_with_what_the_primary_held_a_moment_ago() {
+    fn replica_with_a_recent_primary_position_is_caught_up() {
         let mut backlog = Backlog::default();
         assert_eq!(backlog.progress(at(0), B, Some(&report(9, 0))), Progress::Behind);
         for (ms, count) in [(0, 100), (1000, 200), (2500, 300)] {
-            backlog.mark(at(ms), &position(count), WINDOW);
+            backlog.sample(at(ms), &position(count), WINDOW);
         }
         assert_eq!(backlog.progress(at(2500), B, Some(&report(150, 0))), Progress::Behind);
         assert_eq!(backlog.progress(at(2500), B, Some(&report(200, 0))), Progress::Applied);
@@ -178,13 +174,13 @@ mod tests {
     }
 
     #[test]
-    fn one_that_comes_closer_is_waited_for() {
+    fn gaining_replica_stays_behind_until_it_catches_up() {
         assert_eq!(stream(&mut Backlog::default(), 0..60, |second| 150 * second), Progress::Behind);
         assert_eq!(stream(&mut Backlog::default(), 0..300, |second| 150 * second), Progress::Applied);
     }
 
     #[test]
-    fn one_that_comes_no_closer_counts_after_a_while() {
+    fn replica_that_stops_gaining_counts_as_caught_up_after_timeout() {
         let mut backlog = Backlog::default();
         assert_eq!(stream(&mut backlog, 0..10, |second| 50 * second), Progress::Behind);
         assert_eq!(stream(&mut backlog, 10..11, |second| 50 * second), Progress::Applied);
@@ -193,13 +189,13 @@ mod tests {
     }
 
     #[test]
-    fn one_that_holds_everything_is_waited_for_only_while_its_applier_comes_closer() {
+    fn lagging_applier_is_awaited_only_while_it_gains() {
         let progress = |lag_ms: fn(u64) -> u64| {
             let mut backlog = Backlog::default();
             [0, 1, 2, 3].map(|second| {
-                backlog.mark(at(second * 1000), &position(100 * second + 110), WINDOW);
+                backlog.sample(at(second * 1000), &position(100 * second + 110), WINDOW);
                 let report = report(100 * second + 110, lag_ms(second));
-                backlog.look(at(second * 1000), B, Some(&report));
+                backlog.observe(at(second * 1000), B, Some(&report));
                 backlog.progress(at(second * 1000), B, Some(&report))
             })
         };
@@ -208,11 +204,11 @@ mod tests {
     }
 
     #[test]
-    fn one_whose_agent_is_silent_counts_after_a_while() {
+    fn replica_without_reports_counts_as_caught_up_after_timeout() {
         let mut backlog = Backlog::default();
         for second in 0..11 {
-            backlog.mark(at(second * 1000), &position(9), WINDOW);
-            backlog.look(at(second * 1000), B, None);
+            backlog.sample(at(second * 1000), &position(9), WINDOW);
+            backlog.observe(at(second * 1000), B, None);
         }
         assert_eq!(backlog.progress(at(9_000), B, None), Progress::Behind);
         assert_eq!(backlog.progress(at(10_000), B, None), Progress::Applied);

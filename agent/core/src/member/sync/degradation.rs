@@ -10,142 +10,141 @@ use crate::settings::Durability;
 use crate::state::SyncMode;
 use crate::time::Clocks;
 
-/// Longest wait for a replica that says that it is receiving a transaction: its disk may hang.
+/// The longest wait for a replica that reports that it is receiving a transaction. Its disk may be hung.
 const RECEIVE_MAX: Duration = Duration::from_secs(60);
-/// A new primary is left alone for so long.
-const SETTLE: Duration = Duration::from_secs(1);
-
-// === impl Member ===
+/// How long a new primary waits before it updates the minimum promotion position.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 impl Member {
-    pub(super) fn has_enough(&self, set: &BTreeSet<MemberId>, acks: u32) -> bool {
+    pub(super) fn has_enough_acks(&self, set: &BTreeSet<MemberId>, acks: u32) -> bool {
         let live = set.iter().filter(|member| self.sync.streams(**member, true)).count();
         live as u64 >= u64::from(acks)
     }
 
-    pub(in crate::member) fn commits_wait_for_nobody(&self) -> bool {
+    pub(in crate::member) fn commits_need_no_acks(&self) -> bool {
         self.sync.running.is_none() && self.sync.rule.unwrap_or(self.state.sync.required_acks) == 0
     }
 
-    /// What a replica cannot apply it acknowledges all the same, and no failover can count on it. It is copied anew once it has left
-    /// the set; here nobody could go on without it, and nobody comes.
-    fn depends_on_parted(&self, now: Clocks, set: &BTreeSet<MemberId>, acks: u32) -> bool {
-        let parted = |member: &MemberId| self.sync.peer(*member, now).is_some_and(|peer| peer.wants_reclone);
+    /// Whether commits depend on a replica that needs a reclone, and no other can join. It acknowledges writes that it cannot
+    /// apply, so it is useless in a failover, and it must leave the set to be recloned.
+    fn depends_on_diverged(&self, now: Clocks, set: &BTreeSet<MemberId>, acks: u32) -> bool {
+        let diverged = |member: &MemberId| self.sync.peer(*member, now).is_some_and(|peer| peer.wants_reclone);
         let live: Vec<&MemberId> = set.iter().filter(|member| self.sync.streams(**member, true)).collect();
-        let comes = self.others().difference(set).any(|member| self.sync.peer(*member, now).is_some());
-        live.len() as u64 <= u64::from(acks) && live.into_iter().any(parted) && !comes
+        let has_spare = self.other_databases().difference(set).any(|member| self.sync.peer(*member, now).is_some());
+        live.len() as u64 <= u64::from(acks) && live.into_iter().any(diverged) && !has_spare
     }
 
-    /// Attached replicas that do not answer are as good as none (a connection into the void looks well for long). One that is in
-    /// the middle of a large transaction answers when it has all of it.
+    /// Whether attached replicas have stopped acknowledging. A dead connection looks healthy for a long time. A replica that is
+    /// receiving a large transaction gets longer, because it acknowledges only at the end.
     pub(super) fn is_stalled(&self, now: Clocks) -> bool {
-        let patience = Duration::from_millis(self.state.settings.sync.degrade_after_ms);
+        let timeout = Duration::from_millis(self.state.settings.sync.degrade_after_ms);
         let set = &self.state.sync;
-        let receive = set.members.iter().filter(|member| self.sync.peer(**member, now).is_some_and(|peer| peer.receives));
-        let stood = self.sync.stalled_since.map_or(Duration::ZERO, |since| now.at_least_since(since));
-        stood >= RECEIVE_MAX || (stood >= patience && (receive.count() as u64) < u64::from(set.required_acks))
+        let receiving = set.members.iter().filter(|member| self.sync.peer(**member, now).is_some_and(|peer| peer.receives));
+        let stalled = self.sync.stalled_since.map_or(Duration::ZERO, |since| now.at_least_since(since));
+        stalled >= RECEIVE_MAX || (stalled >= timeout && (receiving.count() as u64) < u64::from(set.required_acks))
     }
 
-    /// Too few replicas could acknowledge for too long: commit `Degraded`, then release.
-    pub(super) fn degrade_in_time(&mut self, now: Clocks, set: BTreeSet<MemberId>, required: u32) {
+    /// Commits `Degraded`, then releases waiting commits, once too few replicas have acknowledged for too long.
+    pub(super) fn degrade_after_timeout(&mut self, now: Clocks, set: BTreeSet<MemberId>, required: u32) {
         let stalled = self.sync.stalled_since;
-        let since = self.sync.too_few_since.get_or_insert_with(|| stalled.unwrap_or(now)).or_later(self.sync.excused);
-        let alone = !self.sync.accompanied && self.state.primary.as_ref().is_some_and(|primary| primary.alone);
-        let patience = Duration::from_millis(if alone { 0 } else { self.state.settings.sync.degrade_after_ms });
-        if now.at_least_since(since) >= patience && self.state.settings.durability == Durability::Sync && required > 0 {
-            self.sync.to_cut = set.iter().filter(|member| self.sync.streams(**member, true)).copied().collect();
+        let since = self.sync.too_few_since.get_or_insert_with(|| stalled.unwrap_or(now)).or_later(self.sync.timer_reset);
+        let never_had_replica = !self.sync.had_acks && self.state.primary.as_ref().is_some_and(|primary| primary.alone);
+        let timeout = Duration::from_millis(if never_had_replica { 0 } else { self.state.settings.sync.degrade_after_ms });
+        if now.at_least_since(since) >= timeout && self.state.settings.durability == Durability::Sync && required > 0 {
+            self.sync.to_disconnect = set.iter().filter(|member| self.sync.streams(**member, true)).copied().collect();
             self.propose_sync(now, SyncMode::Degraded, set, required, None, true);
         }
     }
 
-    /// Nothing may rest on accounts that cannot be changed now; but writes must not hang for them.
-    pub(super) fn degrade_at_least(&mut self, now: Clocks) {
+    /// While accounts cannot be locked or unlocked, the only allowed change is to degrade, so that writes do not hang.
+    pub(super) fn degrade_if_needed(&mut self, now: Clocks) {
         let (set, required) = (self.state.sync.members.clone(), self.state.sync.required_acks);
         let released = self.sync.rule == Some(0) || self.state.settings.durability != Durability::Sync;
         match self.state.sync.mode {
-            SyncMode::Sync if !self.has_enough(&set, required) || self.is_stalled(now) => {
-                self.degrade_in_time(now, set, required);
+            SyncMode::Sync if !self.has_enough_acks(&set, required) || self.is_stalled(now) => {
+                self.degrade_after_timeout(now, set, required);
             }
-            // A predecessor may have died between the commit and the release.
+            // The previous agent may have died between the Raft commit and the release.
             SyncMode::Degraded if !released => self.propose_sync(now, SyncMode::Degraded, set, required, None, true),
             _ => self.sync.too_few_since = None,
         }
     }
 
-    /// `Sync`: degrade, evict, add.
-    pub(super) fn keep_sync(&mut self, now: Clocks, epoch: Epoch) {
+    /// In `Sync` mode: degrades, evicts or adds members as needed.
+    pub(super) fn maintain_sync(&mut self, now: Clocks, epoch: Epoch) {
         let required = self.state.sync.required_acks;
         let set = self.state.sync.members.clone();
-        let stuck = self.state.settings.durability == Durability::Sync && self.depends_on_parted(now, &set, required);
-        if !self.has_enough(&set, required) || self.is_stalled(now) || stuck {
-            self.degrade_in_time(now, set, required);
+        let stuck = self.state.settings.durability == Durability::Sync && self.depends_on_diverged(now, &set, required);
+        if !self.has_enough_acks(&set, required) || self.is_stalled(now) || stuck {
+            self.degrade_after_timeout(now, set, required);
             return;
         }
         self.sync.too_few_since = None;
-        self.sync.accompanied |= required > 0;
+        self.sync.had_acks |= required > 0;
         if required == 0 {
-            self.begin_to_wait(now, epoch, set);
+            self.enable_sync(now, epoch, set);
             return;
         }
         if self.state.wanted_acks() == 0 && self.state.settings.durability == Durability::Sync {
-            // Nobody stays to wait for.
+            // No replica remains in the cluster.
             self.propose_sync(now, SyncMode::Degraded, set, required, None, true);
             return;
         }
-        // A lowered wish is committed first, then put on the server; after an adoption what the server waits for is not known.
+        // A lower count is committed first and then set on the server. After an agent restart, the server's value is unknown.
         if self.sync.rule.is_none_or(|rule| rule > required) {
-            self.sync_op(SyncOp::SetRule { required_acks: required });
+            self.start_sync_op(SyncOp::SetRule { required_acks: required });
             return;
         }
         if let Some(member) = self.to_evict(now, epoch, &set, required) {
             self.exclude(member);
             return;
         }
-        if !self.sync.named.is_empty() && self.sync.named != self.others() {
-            // Members came or went. Who is named and not in the set cannot acknowledge, so naming more is safe.
-            self.sync_op(SyncOp::SetRule { required_acks: required });
+        if !self.sync.rule_members.is_empty() && self.sync.rule_members != self.other_databases() {
+            // The membership changed. A listed member outside the set cannot acknowledge, so listing more is safe.
+            self.start_sync_op(SyncOp::SetRule { required_acks: required });
             return;
         }
         let narrower: BTreeSet<MemberId> =
             set.iter().filter(|member| !self.sync.excluded.contains_key(member)).copied().collect();
-        let wanted = self.state.wanted_acks().max(1);
+        let desired = self.state.wanted_acks().max(1);
         if narrower != set && narrower.len() as u64 >= u64::from(required) {
-            self.sync.step = Step::Prove { members: narrower, acks: required };
+            self.sync.step = Step::Confirm { members: narrower, acks: required };
             return;
         }
-        // In `strict` nobody could join any more once the others are gone.
+        // In `strict` mode even a lagging replica joins, because none could once the others are gone.
         let strict = self.state.settings.durability == Durability::Strict;
-        let least = if strict { Progress::Behind } else { Progress::Applied };
+        let min_progress = if strict { Progress::Behind } else { Progress::Applied };
         let mut wider = set.clone();
-        wider.extend(self.joiners(now, epoch, set.len(), least));
+        wider.extend(self.joiners(now, epoch, set.len(), min_progress));
         // A replica acknowledges only once it is in the committed set. A rule that counted on a joiner would block all commits.
-        let acks = if self.has_enough(&set, wanted) { wanted } else { required };
+        let acks = if self.has_enough_acks(&set, desired) { desired } else { required };
         if acks > required {
-            self.sync.step = Step::Prove { members: wider, acks };
-            self.sync_op(SyncOp::SetRule { required_acks: acks });
-        } else if wider != set || acks < required || self.lacks_floor(now) || self.has_forgetful(&set) {
-            // Wider, or fewer acknowledgements: Raft first. The rule is in force as it is; the floor is read under it.
-            self.sync.step = Step::Prove { members: wider, acks };
+            self.sync.step = Step::Confirm { members: wider, acks };
+            self.start_sync_op(SyncOp::SetRule { required_acks: acks });
+        } else if wider != set || acks < required || self.min_position_is_stale(now) || self.has_uncovered_loss(&set) {
+            // More members or fewer acknowledgements go to Raft first. The minimum promotion position is read under the current
+            // rule.
+            self.sync.step = Step::Confirm { members: wider, acks };
         }
     }
 
-    /// A replica of the set does not count, for its machine has lost its memory: a new floor makes that good.
-    fn has_forgetful(&self, set: &BTreeSet<MemberId>) -> bool {
-        let recalled = &self.state.sync.recalled;
-        self.sync.told_losses().iter().any(|(member, loss)| set.contains(member) && recalled.get(member) != Some(loss))
+    /// Whether a replica of the set may have lost writes in a reboot. A new minimum promotion position lets it count again.
+    fn has_uncovered_loss(&self, set: &BTreeSet<MemberId>) -> bool {
+        let covered = &self.state.sync.recalled;
+        self.sync.reported_losses().iter().any(|(member, loss)| set.contains(member) && covered.get(member) != Some(loss))
     }
 
-    /// PostgreSQL: by a floor on the newest timeline a former primary sees at once that its own history has parted. Not while everybody
-    /// comes back.
-    fn lacks_floor(&self, now: Clocks) -> bool {
-        let settled = self.serving_since.is_some_and(|since| now.at_least_since(since) > SETTLE);
-        let floor = self.state.sync.floor.as_ref().and_then(Position::timeline);
-        settled && floor.is_some_and(|floor| self.state.timeline().is_some_and(|newest| floor < newest))
+    /// PostgreSQL: a minimum promotion position on the newest timeline shows a former primary immediately that it has diverged.
+    /// The update waits while replicas and clients reconnect.
+    fn min_position_is_stale(&self, now: Clocks) -> bool {
+        let settled = self.serving_since.is_some_and(|since| now.at_least_since(since) > SETTLE_TIME);
+        let timeline = self.state.sync.floor.as_ref().and_then(Position::timeline);
+        settled && timeline.is_some_and(|timeline| self.state.timeline().is_some_and(|newest| timeline < newest))
     }
 
-    /// The cluster began with this member alone, and others have come. Their receivers must be on before a commit waits for
-    /// them: as after `Degraded`, which is what it has been so far.
-    fn begin_to_wait(&mut self, now: Clocks, epoch: Epoch, mut members: BTreeSet<MemberId>) {
+    /// Replicas have joined a single-member cluster. It passes through `Degraded`, so that they acknowledge before commits wait
+    /// for them.
+    fn enable_sync(&mut self, now: Clocks, epoch: Epoch, mut members: BTreeSet<MemberId>) {
         let acks = self.state.wanted_acks();
         members.extend(self.joiners(now, epoch, members.len(), Progress::Received));
         if acks > 0 && members.len() as u64 >= u64::from(acks) {
@@ -153,11 +152,11 @@ impl Member {
         }
     }
 
-    /// Back to `Sync`: members, receivers, rule, marker and floor, commit.
+    /// Returns to `Sync`: commits the members, awaits their receivers, sets and confirms the rule, and commits the mode.
     pub(super) fn recover_sync(&mut self, now: Clocks, epoch: Epoch) {
         let acks = self.state.wanted_acks();
         self.sync.too_few_since = None;
-        if let Some(member) = self.sync.to_cut.pop_first() {
+        if let Some(member) = self.sync.to_disconnect.pop_first() {
             self.sync.attached.remove(&member);
             self.exclude(member);
             return;
@@ -172,17 +171,17 @@ impl Member {
         }
         let in_set: BTreeSet<MemberId> = set.iter().filter(|member| self.sync.streams(**member, false)).copied().collect();
         let mut members = in_set;
-        members.retain(|member| !self.leaves(*member, now) && !self.opens(*member, now));
+        members.retain(|member| !self.must_leave(*member, now) && !self.peer_is_starting(*member, now));
         let joiners = self.joiners(now, epoch, members.len(), Progress::Received);
         members.extend(joiners);
-        if self.sync.knows_little() {
+        if self.sync.lacks_positions() {
             return;
         }
-        // Who lacks much would have every commit wait for all of it.
+        // A replica that is far behind would block every commit until it has caught up.
         let ready = members.iter().filter(|member| self.sync.progress(**member, now) >= Some(Progress::Received)).count();
         if (ready as u64) < u64::from(acks) {
-            let leavers: BTreeSet<MemberId> = set.iter().filter(|member| self.leaves(**member, now)).copied().collect();
-            // A predecessor may have died between the commit and the release.
+            let leavers: BTreeSet<MemberId> = set.iter().filter(|member| self.must_leave(**member, now)).copied().collect();
+            // The previous agent may have died between the Raft commit and the release.
             let unreleased = self.sync.rule != Some(0) && self.state.settings.durability == Durability::Sync;
             if (unreleased || !leavers.is_empty()) && self.state.sync.mode == SyncMode::Degraded {
                 let rest: BTreeSet<MemberId> = set.difference(&leavers).copied().collect();
@@ -196,13 +195,13 @@ impl Member {
             self.propose_sync(now, mode, members, acks, None, false);
             return;
         }
-        if let Some(member) = self.loose_outsider(now) {
+        if let Some(member) = self.unsafe_non_member(now) {
             self.exclude(member);
             return;
         }
         if members.iter().all(|member| self.sync.streams(*member, true)) {
-            self.sync.step = Step::Prove { members, acks };
-            self.sync_op(SyncOp::SetRule { required_acks: acks });
+            self.sync.step = Step::Confirm { members, acks };
+            self.start_sync_op(SyncOp::SetRule { required_acks: acks });
         }
     }
 }

@@ -22,6 +22,6 @@ impl Member {
             return Some(WriteObstacle::ReadOnly);
         }
         let is_stalled = self.sync.stalled_since.is_some_and(|since| now.at_least_since(since) >= COMMIT_WAIT_MAX);
-        (is_stalled || !self.sync.has_enough()).then_some(WriteObstacle::CommitsWait)
+        (is_stalled || !self.sync.has_enough_acks()).then_some(WriteObstacle::CommitsWait)
     }
 }

@@ -2,69 +2,55 @@
 
 use std::time::Duration;
 
-use super::super::{Look, Piece, Seen, Table, Tables};
+use super::super::{ChunkDigest, ChunkRead, Table, TableChunk, Tables};
 use crate::ids::MemberId;
 
-/// What a [`super::Pass`] wants done next.
+/// The next step that a [`super::Pass`] requests.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Ask {
-    /// The next tables, of the primary and of the own server: [`Told::Tables`].
+pub enum PassStep {
+    /// List the next tables on the primary and the local server. Yields [`StepResult::Tables`].
     Tables(Option<Table>),
-    /// What the primary shows: [`Told::Look`].
+    /// Read a chunk on the primary. Yields [`StepResult::Look`].
     Primary {
-        /// Of this.
-        piece: Piece,
-        /// See [`super::super::Question::Look`].
+        piece: TableChunk,
+        /// Wait until every logged commit is visible, see [`super::super::VerifyRequest::Look`].
         settled: bool,
     },
-    /// What the own server shows, once it has applied a position: [`Told::Look`].
-    Own {
-        /// Of this.
-        piece: Piece,
-        /// The position.
-        reach: String,
-    },
-    /// What the other replicas show, once they have applied a position: [`Told::Others`].
-    Others {
-        /// Of this.
-        piece: Piece,
-        /// The position.
-        reach: String,
-    },
-    /// Nothing for so long; then ask for the next again.
+    /// Read a chunk on the local server, once it has applied position `reach`. Yields [`StepResult::Look`].
+    Own { piece: TableChunk, reach: String },
+    /// Read a chunk on the other replicas, once they have applied position `reach`. Yields [`StepResult::Others`].
+    Others { piece: TableChunk, reach: String },
+    /// Wait, then request the next step.
     Pause(Duration),
-    /// This table differs: say so, and act. Then [`Told::Noted`].
+    /// Report and handle a mismatch. Yields [`StepResult::Noted`].
     Differs {
-        /// Which.
         table: Table,
-        /// What the primary shows of the piece.
-        primary: Seen,
-        /// What the own server shows.
-        own: Seen,
-        /// What the others show.
-        others: Vec<(MemberId, Seen)>,
+        primary: ChunkDigest,
+        /// The digest on the local server.
+        own: ChunkDigest,
+        /// The digests on the other replicas.
+        others: Vec<(MemberId, ChunkDigest)>,
     },
     /// All tables were compared.
     Done,
 }
 
-/// What became of an [`Ask`].
+/// The result of a [`PassStep`].
 #[derive(Clone, Debug, PartialEq)]
-pub enum Told {
-    /// Tables of the primary, and of the own server.
+pub enum StepResult {
+    /// The tables of the primary and of the local server.
     Tables(Tables, Tables),
-    /// A look.
-    Look(Look),
-    /// What others show; who did not answer is missing.
-    Others(Vec<(MemberId, Seen)>),
-    /// The difference is known.
+    Look(ChunkRead),
+    /// The digests from the other replicas that replied.
+    Others(Vec<(MemberId, ChunkDigest)>),
+    /// The mismatch was recorded.
     Noted,
-    /// The piece is too large.
+    /// The chunk is too large.
     TooLong,
-    /// Ask again after so long.
+    /// Retry after this delay.
     Later(Duration),
-    /// Not now, in words.
+    /// Temporarily unavailable, with the reason.
     Not(String),
-    /// Not this table, in words.
+    /// This table cannot be compared, with the reason.
     Cannot(String),
 }

@@ -2,152 +2,157 @@
 
 use std::time::Duration;
 
-use super::{Ask, Place};
+use super::{PassCursor, PassStep};
 use crate::ids::MemberId;
-use crate::verify::{Key, Look, Piece, ROUNDS, Seen, Table, Until};
+use crate::verify::{ChunkDigest, ChunkEnd, ChunkRead, Key, ROUNDS, Table, TableChunk};
 
-/// A range that has changed so often between two looks is taken apart.
-const CHANGES: u32 = 3;
-/// How often the others are asked when none of them shows what the primary or this server shows.
-const VOTES: u32 = 3;
+/// A range that changes between reads this many times is split.
+const MAX_CHANGES: u32 = 3;
+/// How often the other replicas are queried if none matches the primary or the local server.
+const MAX_VOTES: u32 = 3;
 
-/// The present range.
+/// The comparison state of the current range.
 #[derive(Debug, Default)]
 pub(super) struct Range {
-    at: At,
-    /// The primary's newest look.
-    theirs: Option<Look>,
-    /// What this server showed last, where it differed.
-    ours: Option<Seen>,
-    /// How often in a row the same difference was seen between two equal looks at the primary.
-    same: u32,
-    /// The same, whatever this server showed: somebody may write here all the time.
-    held: u32,
+    stage: Stage,
+    /// The latest read on the primary.
+    primary: Option<ChunkRead>,
+    /// The latest local digest, if it differed.
+    local: Option<ChunkDigest>,
+    /// Consecutive times that the same mismatch appeared between two equal reads of the primary.
+    repeats: u32,
+    /// Like `repeats`, but for any mismatch, because a client may be writing to this replica constantly.
+    mismatches: u32,
     changes: u32,
     votes: u32,
-    others: Vec<(MemberId, Seen)>,
+    others: Vec<(MemberId, ChunkDigest)>,
 }
 
-/// Who is to be looked at.
+/// The server to read next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum At {
-    /// The primary, which says where the range ends.
+enum Stage {
+    /// The primary, which determines the end of the range.
     #[default]
     Begin,
-    Own,
-    /// The primary, after a difference.
-    Again,
+    Local,
+    /// The primary again, after a mismatch.
+    Recheck,
     Others,
     Differs,
 }
 
-/// What follows from a look.
-pub(super) enum Compared {
-    /// Nothing yet.
-    Open,
-    /// The range is known, and the last key of the table where it was asked for.
-    Begun { end: Option<Key> },
-    /// It is equal, up to this key, or to the end of the table.
+/// The conclusion from a read.
+pub(super) enum Comparison {
+    Pending,
+    /// The range's bounds are known. `end` is the table's last key, if requested.
+    Started {
+        end: Option<Key>,
+    },
+    /// The rows match up to this key, or to the end of the table.
     Equal {
         until: Option<Key>,
-        /// By the slower server.
+        /// The read time of the slower server.
         read: Duration,
     },
-    /// It differed: look again later.
-    Again,
-    /// It does not hold still.
-    Unsteady { until: Option<Key> },
+    /// The rows differed: read them again later.
+    Retry,
+    /// The rows keep changing on the primary.
+    Unstable {
+        until: Option<Key>,
+    },
     /// The primary cannot read it.
     Unreadable,
 }
 
-// === impl Range ===
-
 impl Range {
-    pub(super) fn next(&self, table: &Table, place: &Place, fence: Option<&Key>, most: u64) -> Ask {
-        let piece = |until| Piece::of(table, place.after.as_ref(), until);
-        let Some(theirs) = &self.theirs else {
-            let grown = place.after.is_some() && place.after == place.end;
-            let until = if grown { Until::End } else { Until::Rows { most, end: fence.or(place.end.as_ref()).cloned() } };
-            return Ask::Primary { piece: piece(until), settled: false };
+    pub(super) fn next(&self, table: &Table, cursor: &PassCursor, hot_end: Option<&Key>, max_rows: u64) -> PassStep {
+        let chunk_to = |until| TableChunk::new(table, cursor.after.as_ref(), until);
+        let Some(primary) = &self.primary else {
+            let past_end = cursor.after.is_some() && cursor.after == cursor.end;
+            let until = if past_end {
+                ChunkEnd::End
+            } else {
+                ChunkEnd::Rows { most: max_rows, end: hot_end.or(cursor.end.as_ref()).cloned() }
+            };
+            return PassStep::Primary { piece: chunk_to(until), settled: false };
         };
-        let same = piece(theirs.until.clone().map_or(Until::End, Until::Key));
-        let reach = theirs.position.clone();
-        match self.at {
-            At::Begin | At::Again => Ask::Primary { piece: same, settled: true },
-            At::Own => Ask::Own { piece: same, reach },
-            At::Others => Ask::Others { piece: same, reach },
-            At::Differs => Ask::Differs {
+        let chunk = chunk_to(primary.until.clone().map_or(ChunkEnd::End, ChunkEnd::Key));
+        let reach = primary.position.clone();
+        match self.stage {
+            Stage::Begin | Stage::Recheck => PassStep::Primary { piece: chunk, settled: true },
+            Stage::Local => PassStep::Own { piece: chunk, reach },
+            Stage::Others => PassStep::Others { piece: chunk, reach },
+            Stage::Differs => PassStep::Differs {
                 table: table.clone(),
-                primary: theirs.seen.clone(),
-                own: self.ours.clone().unwrap_or(Seen::Gone),
+                primary: primary.seen.clone(),
+                own: self.local.clone().unwrap_or(ChunkDigest::Gone),
                 others: self.others.clone(),
             },
         }
     }
 
-    /// Whether the next look is one at the own server.
-    pub(super) fn is_own(&self) -> bool {
-        self.at == At::Own
+    /// Whether the next read is on the local server.
+    pub(super) fn reads_local(&self) -> bool {
+        self.stage == Stage::Local
     }
 
     /// Whether a difference was seen although nothing was written.
     pub(super) fn is_suspect(&self) -> bool {
-        self.same > 0
+        self.repeats > 0
     }
 
-    pub(super) fn look(&mut self, look: Look) -> Compared {
-        match self.at {
-            At::Own => self.own(look),
-            _ if look.seen == Seen::Damaged => Compared::Unreadable,
-            At::Begin => {
-                let end = look.end.clone();
-                (self.theirs, self.at) = (Some(look), At::Own);
-                Compared::Begun { end }
+    pub(super) fn on_read(&mut self, read: ChunkRead) -> Comparison {
+        match self.stage {
+            Stage::Local => self.on_local_read(read),
+            _ if read.seen == ChunkDigest::Damaged => Comparison::Unreadable,
+            Stage::Begin => {
+                let end = read.end.clone();
+                (self.primary, self.stage) = (Some(read), Stage::Local);
+                Comparison::Started { end }
             }
-            _ => self.again(look),
+            _ => self.on_recheck(read),
         }
     }
 
-    fn own(&mut self, look: Look) -> Compared {
-        let Some(theirs) = &self.theirs else { return Compared::Open };
-        let (read, seen) = (look.read().max(theirs.read()), look.seen);
-        if seen == theirs.seen {
-            return Compared::Equal { until: theirs.until.clone(), read };
+    fn on_local_read(&mut self, local: ChunkRead) -> Comparison {
+        let Some(primary) = &self.primary else { return Comparison::Pending };
+        let (read, digest) = (local.read().max(primary.read()), local.seen);
+        if digest == primary.seen {
+            return Comparison::Equal { until: primary.until.clone(), read };
         }
-        if self.ours.as_ref() != Some(&seen) {
-            self.same = 0;
+        if self.local.as_ref() != Some(&digest) {
+            self.repeats = 0;
         }
-        (self.ours, self.at) = (Some(seen), At::Again);
-        Compared::Again
+        (self.local, self.stage) = (Some(digest), Stage::Recheck);
+        Comparison::Retry
     }
 
-    /// The primary's second look at the same range.
-    fn again(&mut self, look: Look) -> Compared {
-        let Some(theirs) = &mut self.theirs else { return Compared::Open };
-        let held_still = theirs.seen == look.seen;
-        theirs.seen = look.seen;
-        theirs.position = look.position;
-        if !held_still {
-            (self.same, self.held, self.ours) = (0, 0, None);
+    /// Handles a repeated read of the range on the primary.
+    fn on_recheck(&mut self, read: ChunkRead) -> Comparison {
+        let Some(primary) = &mut self.primary else { return Comparison::Pending };
+        let unchanged = primary.seen == read.seen;
+        primary.seen = read.seen;
+        primary.position = read.position;
+        if !unchanged {
+            (self.repeats, self.mismatches, self.local) = (0, 0, None);
             self.changes += 1;
-            if self.changes >= CHANGES {
-                return Compared::Unsteady { until: theirs.until.clone() };
+            if self.changes >= MAX_CHANGES {
+                return Comparison::Unstable { until: primary.until.clone() };
             }
         } else {
-            self.same += 1;
-            self.held += 1;
+            self.repeats += 1;
+            self.mismatches += 1;
         }
-        self.at = if self.same >= ROUNDS || self.held >= ROUNDS * 3 { At::Others } else { At::Own };
-        Compared::Open
+        self.stage = if self.repeats >= ROUNDS || self.mismatches >= ROUNDS * 3 { Stage::Others } else { Stage::Local };
+        Comparison::Pending
     }
 
-    pub(super) fn others(&mut self, others: Vec<(MemberId, Seen)>) {
-        let known = [self.theirs.as_ref().map(|look| &look.seen), self.ours.as_ref()];
-        let tells = others.iter().any(|(_, seen)| known.contains(&Some(seen)));
+    pub(super) fn on_other_digests(&mut self, others: Vec<(MemberId, ChunkDigest)>) {
+        let known = [self.primary.as_ref().map(|read| &read.seen), self.local.as_ref()];
+        let conclusive = others.iter().any(|(_, digest)| known.contains(&Some(digest)));
         self.votes += 1;
-        // The range may have changed meanwhile: one more pair of looks before they are asked again.
-        self.at = if tells || self.votes >= VOTES { At::Differs } else { At::Own };
+        // The range may have changed meanwhile, so repeat a pair of reads before querying the other replicas again.
+        self.stage = if conclusive || self.votes >= MAX_VOTES { Stage::Differs } else { Stage::Local };
         self.others = others;
     }
 }

@@ -13,7 +13,7 @@ const RESTRICT: &str = "The server sees the address of the router or proxy. Rest
 pub(super) fn bypasses(facts: &Facts, view: &ClusterView) -> Verdicts {
     let mut members: Vec<_> = facts.members().collect();
     members.sort_by_key(|member| Some(member.id) != view.primary);
-    let replies: Vec<_> = members.iter().map(|member| facts.of(member, |agent| &agent.address_rules)).collect();
+    let replies: Vec<_> = members.iter().map(|member| facts.get(member, |agent| &agent.address_rules)).collect();
     // The check `versions` reports older agents.
     let missing = replies.iter().filter_map(|reply| reply.as_ref().err()).find(|missing| **missing != Missing::NotReported);
     let Some(rules) = replies.iter().flatten().find_map(|reply| reply.rules.as_ref()) else {

@@ -7,7 +7,7 @@ use regent_core::state::SyncMode;
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{Reason, versions};
 
-use super::{START_AGENT, Verdicts, is_standby, is_witness, remedy_for, span};
+use super::{START_AGENT, Verdicts, format_span, is_standby, is_witness, remedy_for};
 use crate::doctor::facts::{Fact, Facts, Missing};
 use crate::doctor::report::{Status, Verdict, failed, ok, skipped, unknown, warning};
 use crate::tables::not_serving;
@@ -18,10 +18,10 @@ const REPAIR: &str = "Repair the members that the `members` check names.";
 const LOOK_UP: &str = "Look up the message in docs/troubleshoot/members.md, and read the member's logs.";
 
 pub(super) fn primary(facts: &Facts, view: &ClusterView) -> Verdicts {
-    let writers = facts.members().filter(|member| facts.own(member).is_ok_and(|own| own.says_writable));
+    let writers = facts.members().filter(|member| facts.own_view(member).is_ok_and(|own| own.says_writable));
     let writers: Vec<&str> = writers.map(|member| member.name.as_str()).collect();
     let serving = Serving::of(view);
-    let refuses = |serving: &Serving| failed(not_serving(serving), remedy_for(&format!("[{}]", serving.reason), LOOK_UP));
+    let failure = |serving: &Serving| failed(not_serving(serving), remedy_for(&format!("[{}]", serving.reason), LOOK_UP));
     Ok(vec![match facts.members().find(|member| serving.ok && Some(member.id) == view.primary) {
         _ if writers.len() > 1 => failed(
             format!("several servers report that they are writable: {}", writers.join(", ")),
@@ -29,11 +29,11 @@ pub(super) fn primary(facts: &Facts, view: &ClusterView) -> Verdicts {
         ),
         _ if is_standby(view) => skipped(format!("this is a standby cluster: {}", view.status)),
         // The primary's own agent must agree, because the leader's report of it may be old.
-        Some(primary) => match Serving::of(facts.of(primary, |agent| &agent.cluster)?) {
+        Some(primary) => match Serving::of(facts.get(primary, |agent| &agent.cluster)?) {
             own if own.ok => ok(format!("{} accepts writes", primary.name)),
-            own => refuses(&own),
+            own => failure(&own),
         },
-        None => refuses(&serving),
+        None => failure(&serving),
     }])
 }
 
@@ -52,20 +52,20 @@ pub(super) fn quorum(facts: &Facts, view: &ClusterView) -> Verdicts {
     } else if connected.len() <= majority {
         failed(at_risk, REPAIR)
     } else {
-        confirm(facts, &connected, majority + 1)?;
+        require_replies(facts, &connected, majority + 1)?;
         ok(format!("{count}: the quorum survives the loss of one"))
     }])
 }
 
 pub(super) fn timings(facts: &Facts, _view: &ClusterView) -> Verdicts {
-    let Some(settings) = facts.members().find_map(|member| facts.of(member, |agent| &agent.settings).ok()) else {
+    let Some(settings) = facts.members().find_map(|member| facts.get(member, |agent| &agent.settings).ok()) else {
         return Ok(vec![skipped("no member reported the cluster's settings")]);
     };
     Ok(vec![match settings.stall_tolerance_ms {
         0 => warning(
             format!(
                 "no stall tolerance is set: a primary whose host stalls for {} ms is replaced",
-                settings.silence().as_millis()
+                settings.suspect_after().as_millis()
             ),
             "Run `regentctl config set stall_tolerance_ms=5000`. All agents must be of version 0.2 or later.",
         ),
@@ -93,7 +93,7 @@ fn candidates(facts: &Facts, view: &ClusterView, mut replicas: Vec<&MemberView>)
     if replicas.len() < needed {
         return Ok(failed(format!("too few healthy replicas for a failover: {} of {needed}", replicas.len()), REPAIR));
     }
-    confirm(facts, &replicas, needed)?;
+    require_replies(facts, &replicas, needed)?;
     // The estimate is the only sign in the API that a member's tags allow its promotion.
     let Some(best) = replicas.iter().find(|member| member.estimated_failover_ms.is_some()) else {
         if facts.members().any(|member| facts.is_older_release(member)) {
@@ -104,7 +104,7 @@ fn candidates(facts: &Facts, view: &ClusterView, mut replicas: Vec<&MemberView>)
     if let Some(at_risk) = quorum(facts, view)?.into_iter().find(|verdict| verdict.status > Status::Ok) {
         return Ok(Verdict { message: format!("without the primary's vote, no quorum could promote {}", best.name), ..at_risk });
     }
-    Ok(match facts.of(best, |agent| &agent.settings)?.durability {
+    Ok(match facts.get(best, |agent| &agent.settings)?.durability {
         Durability::Strict if replicas.len() <= acks => warning(
             "durability is strict, so the loss of one database server blocks commits",
             "Add a replica, or run `regentctl config set durability=sync`.",
@@ -115,17 +115,17 @@ fn candidates(facts: &Facts, view: &ClusterView, mut replicas: Vec<&MemberView>)
 }
 
 pub(super) fn member(facts: &Facts, member: &MemberView) -> Verdicts {
-    let own = match facts.own(member) {
+    let own = match facts.own_view(member) {
         Ok(own) => own,
-        Err(why) => {
-            let message = format!("no status from {}: {why}", member.api_address);
+        Err(error) => {
+            let message = format!("no status from {}: {error}", member.api_address);
             return Ok(vec![match is_connected(facts, member) {
                 true => unknown(format!("{message}, but the Raft leader heard from it lately"), START_AGENT),
                 false => failed(message, START_AGENT),
             }]);
         }
     };
-    let state = format!("role {}, server {}", own.role.as_str(), crate::tables::word(&own.server));
+    let state = format!("role {}, server {}", own.role.as_str(), crate::tables::variant_name(&own.server));
     let verdict = if !is_connected(facts, member) {
         failed("its agent runs, but reaches no Raft leader", "Start the other agents, and open the peer port in both directions.")
     } else if !own.why_not.is_empty() {
@@ -136,7 +136,10 @@ pub(super) fn member(facts: &Facts, member: &MemberView) -> Verdicts {
         // The second of two members stays a learner.
         warning(format!("a membership change is unfinished: {}", member.standing), "Follow it with `regentctl member list`.")
     } else if let Some(lag_ms) = own.lag_ms.filter(|ms| *ms > LAG_MAX_MS) {
-        warning(format!("replication lag is {}", span(lag_ms)), "Look for a slow disk or a long transaction on this replica.")
+        warning(
+            format!("replication lag is {}", format_span(lag_ms)),
+            "Look for a slow disk or a long transaction on this replica.",
+        )
     } else {
         ok(own.role.as_str())
     };
@@ -148,23 +151,23 @@ pub(super) fn member(facts: &Facts, member: &MemberView) -> Verdicts {
 fn has_own_check(facts: &Facts, member: &MemberView, warning: &str) -> bool {
     let engine = facts.cluster.as_ref().and_then(|view| view.engine);
     warning.starts_with(&format!("the certificate of {}, or its CA", member.id))
-        || engine.is_some_and(|engine| versions::judge(engine, &member.version).message == warning)
+        || engine.is_some_and(|engine| versions::check_version(engine, &member.version).message == warning)
 }
 
 fn is_working(member: &MemberView) -> bool {
     is_witness(member) || (member.server == ServerStatus::Running && matches!(member.role, Role::Primary | Role::Replica))
 }
 
-/// Whether the Raft leader hears from `member`, and the member does not say otherwise.
+/// Whether the Raft leader gets reports from `member`, and the member does not report a missing leader.
 fn is_connected(facts: &Facts, member: &MemberView) -> bool {
-    let mut views = facts.cluster.iter().chain(facts.of(member, |agent| &agent.cluster));
-    let has_reported = member.age_ms.is_some() || (member.leader && facts.own(member).is_ok());
+    let mut views = facts.cluster.iter().chain(facts.get(member, |agent| &agent.cluster));
+    let has_reported = member.age_ms.is_some() || (member.leader && facts.own_view(member).is_ok());
     views.all(|view| view.leader.is_some()) && has_reported && !Reason::MemberUnreachable.is_in(&member.why_not)
 }
 
-/// The Raft leader needs seconds to miss a member. So a good verdict needs replies from the members that it counts on.
-fn confirm(facts: &Facts, members: &[&MemberView], needed: usize) -> Fact<()> {
-    let silent: Vec<&str> = members.iter().filter(|one| facts.own(one).is_err()).map(|one| one.name.as_str()).collect();
-    let is_enough = members.len() - silent.len() >= needed;
-    is_enough.then_some(()).ok_or_else(|| Missing::Unreachable(format!("no status from {}", silent.join(", "))))
+/// The Raft leader needs seconds to detect a lost member, so a passing verdict needs direct replies from `needed` members.
+fn require_replies(facts: &Facts, members: &[&MemberView], needed: usize) -> Fact<()> {
+    let unreachable: Vec<&str> = members.iter().filter(|one| facts.own_view(one).is_err()).map(|one| one.name.as_str()).collect();
+    let is_enough = members.len() - unreachable.len() >= needed;
+    is_enough.then_some(()).ok_or_else(|| Missing::Unreachable(format!("no status from {}", unreachable.join(", "))))
 }

@@ -3,16 +3,16 @@
 use regent_core::backup::BackupStatus;
 use regent_core::view::{ClusterView, MemberView};
 
-use super::{Verdicts, is_standby, is_witness, remedy_for, span};
+use super::{Verdicts, format_span, is_standby, is_witness, remedy_for};
 use crate::doctor::facts::{Facts, Missing};
 use crate::doctor::report::{Verdict, failed, ok, skipped, unknown, warning};
 
 /// The threshold of the alert `RegentBackupBehind`.
 const BEHIND_MAX_MS: u64 = 300_000;
 /// An archiver reports once per `backup.interval_s`. Earlier releases do not show that setting, which is an hour at most.
-const SILENT_MS: u64 = 60_000;
+const OVERDUE_MS: u64 = 60_000;
 const STOPPED_MS: u64 = 3_600_000 + BEHIND_MAX_MS;
-const START: &str =
+const START_ARCHIVER: &str =
     "Give every database member the same `backup` section, and start `regent-archive`: see docs/backup/backups.md.";
 const READ_LOG: &str = "Read the archiver's log (`journalctl -u regent-archive`, or `kubectl logs -c regent-archive`).";
 const AFTER_GAP: &str =
@@ -26,9 +26,11 @@ pub(super) fn repository(facts: &Facts, view: &ClusterView) -> Verdicts {
             false => unknown("not checked: only the primary reports on the repository", "Run doctor again when there is one."),
         }]);
     };
-    let status = match facts.of(primary, |agent| &agent.backups) {
-        Err(Missing::NotReported) if is_configured(facts) => return Ok(vec![failed("the primary runs no archiver", START)]),
-        Err(Missing::NotReported) => return Ok(vec![warning("Regent takes no backups of this cluster", START)]),
+    let status = match facts.get(primary, |agent| &agent.backups) {
+        Err(Missing::NotReported) if is_configured(facts) => {
+            return Ok(vec![failed("the primary runs no archiver", START_ARCHIVER)]);
+        }
+        Err(Missing::NotReported) => return Ok(vec![warning("Regent takes no backups of this cluster", START_ARCHIVER)]),
         status => status?,
     };
     let now_ms = facts.now_ms_of(primary);
@@ -40,24 +42,24 @@ pub(super) fn archiver(facts: &Facts, member: &MemberView) -> Verdicts {
     if !is_configured(facts) || facts.cluster.as_ref().is_some_and(|view| view.primary == Some(member.id)) {
         return Ok(Vec::new());
     }
-    Ok(match facts.of(member, |agent| &agent.backups) {
+    Ok(match facts.get(member, |agent| &agent.backups) {
         Err(Missing::NotReported) if is_witness(member) => Vec::new(),
-        Err(Missing::NotReported) => vec![warning("it runs no archiver, so backups stop if it is promoted", START)],
+        Err(Missing::NotReported) => vec![warning("it runs no archiver, so backups stop if it is promoted", START_ARCHIVER)],
         status => fault(status?, facts.now_ms_of(member)).into_iter().collect(),
     })
 }
 
 fn is_configured(facts: &Facts) -> bool {
-    facts.members().any(|member| facts.of(member, |agent| &agent.backups).is_ok())
+    facts.members().any(|member| facts.get(member, |agent| &agent.backups).is_ok())
 }
 
 fn fault(status: &BackupStatus, now_ms: u64) -> Option<Verdict> {
-    let silent_ms = now_ms.saturating_sub(status.at_ms);
-    let silent = format!("no report from the archiver for {}", span(silent_ms));
-    match silent_ms.saturating_sub(status.interval_s.saturating_mul(1000)) {
-        STOPPED_MS.. => Some(failed(silent, START)),
+    let report_age_ms = now_ms.saturating_sub(status.at_ms);
+    let message = format!("no report from the archiver for {}", format_span(report_age_ms));
+    match report_age_ms.saturating_sub(status.interval_s.saturating_mul(1000)) {
+        STOPPED_MS.. => Some(failed(message, START_ARCHIVER)),
         _ if !status.trouble.is_empty() => Some(failed(&status.trouble, remedy_for(&status.trouble, READ_LOG))),
-        SILENT_MS.. => Some(unknown(silent, "Start `regent-archive`, unless a long `backup.interval_s` explains the silence.")),
+        OVERDUE_MS.. => Some(unknown(message, "Start `regent-archive`, unless a long `backup.interval_s` explains the silence.")),
         _ => None,
     }
 }
@@ -69,8 +71,8 @@ fn recovery_window(status: &BackupStatus, now_ms: u64) -> Verdict {
     let Some((base, restorable_ms)) = status.newest().zip(status.restorable_ms) else {
         return failed("nothing can be restored yet", "Wait for the first base backup, or run `regentctl backup now`.");
     };
-    let (behind_ms, base_age) = (now_ms.saturating_sub(restorable_ms), span(now_ms.saturating_sub(base.at_ms)));
-    let message = format!("restorable up to {} ago, newest base backup {base_age} ago", span(behind_ms));
+    let (behind_ms, base_age) = (now_ms.saturating_sub(restorable_ms), format_span(now_ms.saturating_sub(base.at_ms)));
+    let message = format!("restorable up to {} ago, newest base backup {base_age} ago", format_span(behind_ms));
     if behind_ms.saturating_sub(status.interval_s.saturating_mul(1000)) > BEHIND_MAX_MS {
         warning(message, "Lower `backup.interval_s`, or read the archiver's log if uploads are slow.")
     } else if status.gaps > 0 {

@@ -6,7 +6,7 @@ use regent_core::builds::{Build, Builds};
 use regent_core::versions::{self, Version};
 use regent_core::view::{ClusterView, MemberView};
 
-use super::{Verdicts, is_witness, span};
+use super::{Verdicts, format_span, is_witness};
 use crate::doctor::facts::{ClockOffset, Facts, Missing, OwnStatus};
 use crate::doctor::report::{Status, Verdict, failed, not_checked, ok, skipped, unknown, warning};
 use crate::tables::bytes;
@@ -29,14 +29,14 @@ pub(super) fn ports(facts: &Facts, member: &MemberView) -> Verdicts {
     if verdicts.is_empty() && !ports.is_empty() {
         verdicts.push(ok(format!("open: {}", ports.iter().map(|port| port.purpose).collect::<Vec<_>>().join(", "))));
     }
-    if let Err(missing) = facts.of(member, |agent| &agent.router) {
+    if let Err(missing) = facts.get(member, |agent| &agent.router) {
         verdicts.push(Verdict { message: format!("router ports not checked: {missing}"), ..not_checked(&missing) });
     }
     Ok(verdicts)
 }
 
 pub(super) fn clock(facts: &Facts, member: &MemberView) -> Verdicts {
-    Ok(vec![skew(facts, "its clock", *facts.of(member, |agent| &agent.clock)?)])
+    Ok(vec![skew(facts, "its clock", *facts.get(member, |agent| &agent.clock)?)])
 }
 
 pub(super) fn local_clock(facts: &Facts, _: &ClusterView) -> Verdicts {
@@ -46,7 +46,7 @@ pub(super) fn local_clock(facts: &Facts, _: &ClusterView) -> Verdicts {
 
 /// Compares with the median of the members' clocks. This machine's clock only breaks a tie.
 fn skew(facts: &Facts, name: &str, clock: ClockOffset) -> Verdict {
-    let mut clocks: Vec<_> = facts.members().filter_map(|member| facts.of(member, |agent| &agent.clock).ok().copied()).collect();
+    let mut clocks: Vec<_> = facts.members().filter_map(|member| facts.get(member, |agent| &agent.clock).ok().copied()).collect();
     clocks.extend(clocks.len().is_multiple_of(2).then(ClockOffset::default));
     clocks.sort_by_key(|clock| clock.ahead_ms);
     let median = clocks[clocks.len() / 2];
@@ -56,7 +56,7 @@ fn skew(facts: &Facts, name: &str, clock: ClockOffset) -> Verdict {
     } else if skew_ms.abs() > error_ms {
         let direction = if skew_ms < 0 { "behind" } else { "ahead of" };
         warning(
-            format!("{name} is about {} {direction} the cluster's", span(skew_ms.unsigned_abs() + 1000)),
+            format!("{name} is about {} {direction} the cluster's", format_span(skew_ms.unsigned_abs() + 1000)),
             "Enable NTP on every host, for example with `timedatectl set-ntp true`. Recovery targets rely on the clocks.",
         )
     } else {
@@ -68,7 +68,7 @@ pub(super) fn disk(facts: &Facts, member: &MemberView) -> Verdicts {
     if is_witness(member) {
         return Ok(vec![skipped("a witness has no data volume")]);
     }
-    let volume = facts.own(member)?.volume.ok_or(Missing::NotReported)?;
+    let volume = facts.own_view(member)?.volume.ok_or(Missing::NotReported)?;
     let percent = volume.free_bytes.saturating_mul(100).checked_div(volume.size_bytes).ok_or(Missing::NotReported)?;
     let message = format!("{} of {} free on the data volume ({percent}%)", bytes(volume.free_bytes), bytes(volume.size_bytes));
     let remedy = "Enlarge the volume or free space. Never delete WAL or binlog files by hand.";
@@ -80,7 +80,7 @@ pub(super) fn disk(facts: &Facts, member: &MemberView) -> Verdicts {
 }
 
 pub(super) fn version(facts: &Facts, member: &MemberView) -> Verdicts {
-    let own = facts.of(member, |agent| &agent.own)?;
+    let own = facts.get(member, |agent| &agent.own)?;
     let (mut message, mut problems) = (format!("Regent {}", agent_build(own)), Vec::new());
     if let Some(builds) = &own.member.builds {
         message.extend(builds.supervisor.iter().map(|build| format!(", supervisor {build}")));
@@ -92,9 +92,9 @@ pub(super) fn version(facts: &Facts, member: &MemberView) -> Verdicts {
     if !is_witness(member) {
         let engine = facts.cluster.as_ref().and_then(|view| view.engine);
         let (engine, version) = engine.zip(Version::of(&own.member.version)).ok_or(Missing::NotReported)?;
-        message = format!("{message}, {engine} {}", version.shown(engine));
-        let objection = Some(versions::judge(engine, &own.member.version).message).filter(|text| !text.is_empty());
-        problems.extend(objection.map(|text| warning(text, "Choose a version from docs/reference/support-matrix.md.")));
+        message = format!("{message}, {engine} {}", version.display(engine));
+        let problem = Some(versions::check_version(engine, &own.member.version).message).filter(|text| !text.is_empty());
+        problems.extend(problem.map(|text| warning(text, "Choose a version from docs/reference/support-matrix.md.")));
     }
     Ok(if problems.is_empty() { vec![ok(message)] } else { problems })
 }
@@ -104,7 +104,7 @@ fn agent_build(own: &OwnStatus) -> Build {
 }
 
 fn pending_restarts(builds: &Builds) -> impl Iterator<Item = Verdict> {
-    let replaced = |what| format!("its {what} runs a binary that has been replaced on disk");
+    let replaced = |process| format!("its {process} runs a binary that has been replaced on disk");
     let other = builds.supervisor.as_ref().filter(|build| **build != builds.agent);
     let messages = [
         builds.agent_replaced.then(|| replaced("agent")),
@@ -115,7 +115,7 @@ fn pending_restarts(builds: &Builds) -> impl Iterator<Item = Verdict> {
 }
 
 pub(super) fn mixed_versions(facts: &Facts, _: &ClusterView) -> Verdicts {
-    let known = || facts.members().filter_map(|member| facts.of(member, |agent| &agent.own).ok());
+    let known = || facts.members().filter_map(|member| facts.get(member, |agent| &agent.own).ok());
     let agents: BTreeSet<_> = known().map(|own| agent_build(own).to_string()).collect();
     let regent = format!("Regent: {}", Vec::from_iter(agents.clone()).join(", "));
     let servers: BTreeSet<_> = known().filter_map(|own| Version::of(&own.member.version)).collect();
@@ -125,11 +125,11 @@ pub(super) fn mixed_versions(facts: &Facts, _: &ClusterView) -> Verdicts {
 }
 
 pub(super) fn certificate(facts: &Facts, member: &MemberView) -> Verdicts {
-    // An expired certificate makes its member unreachable, so the last report counts for bad news.
-    let own = facts.own(member).and_then(|own| own.certificate.as_ref().ok_or(Missing::NotReported));
+    // An expired certificate makes its member unreachable, so the leader's last report suffices to fail this check.
+    let own = facts.own_view(member).and_then(|own| own.certificate.as_ref().ok_or(Missing::NotReported));
     let certificate = own.clone().or_else(|missing| member.certificate.as_ref().ok_or(missing))?;
     let left_ms = certificate.ends.saturating_mul(1000).saturating_sub(facts.now_ms_of(member));
-    let message = format!("its certificate or the CA expires in {}", span(left_ms));
+    let message = format!("its certificate or the CA expires in {}", format_span(left_ms));
     let renew = "Run `regentctl certs rotate`, or renew it with your own issuer: see docs/security/rotation.md.";
     Ok(vec![match left_ms / DAY_MS {
         _ if left_ms == 0 => failed("its certificate or the CA has expired", renew),

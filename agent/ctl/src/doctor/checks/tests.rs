@@ -109,7 +109,7 @@ fn two_servers_and_a_witness_survive_a_loss_unless_durability_is_strict() {
 }
 
 #[test]
-fn the_leaders_last_report_of_a_silent_or_replaced_member_passes_no_check() {
+fn stale_report_of_unreachable_or_replaced_member_passes_no_check() {
     let unknown = "Unknown quorum, Unknown failover, Unknown members m3, Unknown addresses, Unknown clocks m3, Unknown disks m3, \
                    Unknown versions m3, Unknown certificates m3, Unknown backups m3";
     assert_problems(&agents(|agents| agents.truncate(2)), unknown);

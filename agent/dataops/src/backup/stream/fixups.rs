@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::scratch::remove_all;
 
 /// In the backup: holds the list, and the bytes that it refers to. No database can have this directory name.
-pub(super) const FOLDER: &str = ".regent-stream";
+pub(super) const DIR: &str = ".regent-stream";
 const LIST: &str = "fixups.json";
 
 /// A stored format. Paths are relative to the data directory.
@@ -25,18 +25,18 @@ pub(super) enum Fixup {
 }
 
 pub(super) fn store(sink: &mut Sink, fixups: &[Fixup]) -> anyhow::Result<()> {
-    sink.folder(Path::new(FOLDER), 0o700)?;
-    Ok(sink.file(&Path::new(FOLDER).join(LIST), 0o600, &*serde_json::to_vec(fixups)?)?)
+    sink.folder(Path::new(DIR), 0o700)?;
+    Ok(sink.file(&Path::new(DIR).join(LIST), 0o600, &*serde_json::to_vec(fixups)?)?)
 }
 
 /// Completes a streamed backup that was downloaded into `data`.
 pub(crate) fn apply(data: &Path) -> anyhow::Result<()> {
-    let list = data.join(FOLDER).join(LIST);
+    let list = data.join(DIR).join(LIST);
     let text = fs::read(&list).with_context(|| format!("cannot read {}", list.display()))?;
     for fixup in serde_json::from_slice::<Vec<Fixup>>(&text)? {
         fixup.apply(data).with_context(|| format!("cannot complete the streamed backup: {fixup:?}"))?;
     }
-    Ok(remove_all(&data.join(FOLDER))?)
+    Ok(remove_all(&data.join(DIR))?)
 }
 
 /// MariaDB: `--prepare` leaves the empty directory of a database that was dropped during the backup. Others have a `db.opt`.

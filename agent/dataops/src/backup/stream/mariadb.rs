@@ -13,16 +13,16 @@ use regent_node::config::Config;
 use regent_sys::fs::OpenOptions;
 use tokio::time::{Instant, sleep};
 
-use super::{SHORT, Streamed, with_sink, xbstream};
+use super::{QUERY_TIMEOUT, Streamed, with_sink, xbstream};
 use crate::backup::donor::CopyDonor;
 
 /// The tool holds its lock until the last files are sent, so a slow repository would keep clients from writing.
-const LONGEST_BLOCK: Duration = Duration::from_secs(15);
+const MAX_BLOCK_TIME: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_secs(1);
 
 pub(super) async fn read(config: &Config, settings: regent_engine::Config, sink: Sink) -> anyhow::Result<(Streamed, Sink)> {
     let (me, engine) = (settings.member, Mariadb::new(settings)?);
-    let server = engine.status(SHORT).await?;
+    let server = engine.status(QUERY_TIMEOUT).await?;
     let tool = CopyDonor::prepare(config, me).await?;
     // An error drops the tool, which kills it.
     let ((file, line), sink) = tokio::select! {
@@ -31,7 +31,7 @@ pub(super) async fn read(config: &Config, settings: regent_engine::Config, sink:
     };
     tool.ddl_log()?.check_only_innodb()?;
     tool.close().await?;
-    let (gtids, line) = engine.backup_position(&line, SHORT).await?;
+    let (gtids, line) = engine.backup_position(&line, QUERY_TIMEOUT).await?;
     let ((), sink) = with_sink(sink, move |sink| Ok(sink.file(&file, xbstream::MODE, line.as_bytes())?)).await?;
     Ok((Streamed { server, position: Position::Mariadb(gtids), invalid_databases: Vec::new(), has_checksums: true }, sink))
 }
@@ -40,15 +40,15 @@ async fn unpack(config: &Config, tool: &CopyDonor, sink: Sink) -> anyhow::Result
     // With a second writer, the pipe opens at once, and ends only after the tool's own error is known.
     let writer = OpenOptions::new().allow_fifo().read(true).write(true).open(&tool.pipe).context("cannot open a pipe")?;
     let reader = OpenOptions::new().allow_fifo().read(true).open(&tool.pipe).context("cannot open a pipe")?;
-    let run = async { Ok(tool.give(config).await.map(|()| drop(writer))?) };
+    let run = async { Ok(tool.send(config).await.map(|()| drop(writer))?) };
     Ok(tokio::try_join!(run, with_sink(sink, |sink| xbstream::unpack(BufReader::new(reader), sink)))?.1)
 }
 
 async fn blocks_too_long(engine: &Mariadb) -> anyhow::Error {
     let mut unblocked = Instant::now();
-    while unblocked.elapsed() < LONGEST_BLOCK {
+    while unblocked.elapsed() < MAX_BLOCK_TIME {
         sleep(POLL).await;
-        match engine.backup_blocks_clients(SHORT).await {
+        match engine.backup_blocks_clients(QUERY_TIMEOUT).await {
             Ok(true) => {}
             Ok(false) => unblocked = Instant::now(),
             Err(error) => return error.into(),
@@ -56,6 +56,6 @@ async fn blocks_too_long(engine: &Mariadb) -> anyhow::Error {
     }
     anyhow!(
         "the backup was aborted because its lock blocked clients for {} s: back up a replica, or raise `backup.max_rate_mb`",
-        LONGEST_BLOCK.as_secs()
+        MAX_BLOCK_TIME.as_secs()
     )
 }

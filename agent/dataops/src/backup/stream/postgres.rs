@@ -28,14 +28,14 @@ use super::fixups::{self, Fixup};
 use super::page_checksum::{PAGE, is_valid};
 use super::pg_files::{CONTROL_FILE, LABEL_FILE, Rule, rule};
 use super::pg_wal::WalCopy;
-use super::{BUFFER, SHORT, Streamed, with_sink};
+use super::{BUFFER, QUERY_TIMEOUT, Streamed, with_sink};
 use crate::free_space::SpaceBudget;
-use crate::postgres_binaries::outside;
+use crate::postgres_binaries::host_path;
 
 /// How often new WAL is stored.
 const POLL: Duration = Duration::from_secs(1);
 /// The longest wait for a transaction with many subtransactions.
-const OVERFLOW: Duration = Duration::from_secs(3600);
+const SUBXACT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// A read that overlaps a write may see half of it. It is repeated this often, after this pause.
 const REREADS: usize = 50;
 const REREAD_PAUSE: Duration = Duration::from_millis(20);
@@ -56,26 +56,27 @@ pub(super) async fn read(config: &Config, settings: regent_engine::Config, sink:
     let data = settings.data_dir.clone();
     // The slot retains WAL while the repository is slower than the server.
     let wal = data.join("pg_wal");
-    let room = SpaceBudget::of(&wal, &[&wal])?;
-    room.guard(with_sink(sink, move |sink| {
-        // After a failure this thread may outlive the caller's runtime.
-        let runtime = &tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let engine = Postgres::new(settings)?;
-        let backup = runtime.block_on(OnlineBackup::start(&engine))?;
-        let wal = WalCopy::new(&data, backup.segment_size, backup.start);
-        let (polled, tablespaces, buffer) = (Instant::now(), BTreeMap::new(), vec![0; BUFFER]);
-        Reader { sink, runtime, supervisor: &supervisor, backup, wal, polled, tablespaces, buffer }.run(&engine, &data)
-    }))
-    .await
+    let budget = SpaceBudget::of(&wal, &[&wal])?;
+    budget
+        .guard(with_sink(sink, move |sink| {
+            // After a failure this thread may outlive the caller's runtime.
+            let runtime = &tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let engine = Postgres::new(settings)?;
+            let backup = runtime.block_on(OnlineBackup::start(&engine))?;
+            let wal = WalCopy::new(&data, backup.segment_size, backup.start);
+            let (polled, tablespaces, buffer) = (Instant::now(), BTreeMap::new(), vec![0; BUFFER]);
+            Reader { sink, runtime, supervisor: &supervisor, backup, wal, polled, tablespaces, buffer }.run(&engine, &data)
+        }))
+        .await
 }
 
 impl Reader<'_> {
     fn run(mut self, engine: &Postgres, data: &Path) -> anyhow::Result<Streamed> {
-        let server = self.runtime.block_on(engine.status(SHORT))?;
-        self.directory(data, Path::new(""))?;
+        let server = self.runtime.block_on(engine.status(QUERY_TIMEOUT))?;
+        self.add_dir(data, Path::new(""))?;
         // On a replica, its minimum recovery point must cover every page that was read.
         self.sink.file(Path::new(CONTROL_FILE), 0o600, &*read_stable(&data.join(CONTROL_FILE))?)?;
-        let invalid_databases = self.runtime.block_on(engine.invalid_databases(SHORT))?;
+        let invalid_databases = self.runtime.block_on(engine.invalid_databases(QUERY_TIMEOUT))?;
         self.wait_until_restorable()?;
         let (end, label) = self.runtime.block_on(self.backup.stop())?;
         self.wal.finish(self.sink, &end)?;
@@ -88,17 +89,17 @@ impl Reader<'_> {
     }
 
     /// Stores the contents of `source` under `path`.
-    fn directory(&mut self, source: &Path, path: &Path) -> anyhow::Result<()> {
+    fn add_dir(&mut self, source: &Path, path: &Path) -> anyhow::Result<()> {
         let listed = fs::read_dir(source).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
         let names: BTreeSet<_> = unless_vanished(listed, source)?.unwrap_or_default();
         for name in &names {
             let (source, path) = (source.join(name), path.join(name));
-            let Some(about) = unless_vanished(source.symlink_metadata(), &source)? else { continue };
+            let Some(meta) = unless_vanished(source.symlink_metadata(), &source)? else { continue };
             match rule(&path, |sibling| names.contains(OsStr::new(sibling))) {
                 Rule::Skip => {}
                 Rule::EmptyDirectory => self.sink.folder(&path, 0o700)?,
-                Rule::Tablespace { oid } if about.is_symlink() => self.tablespace(oid, &source, &path)?,
-                _ if about.is_symlink() && holds_data(&path) => {
+                Rule::Tablespace { oid } if meta.is_symlink() => self.add_tablespace(oid, &source, &path)?,
+                _ if meta.is_symlink() && holds_data(&path) => {
                     bail!(
                         "{} is a symbolic link, so the backup would lack its data: use a mount or a tablespace",
                         source.display()
@@ -106,43 +107,43 @@ impl Reader<'_> {
                 }
                 // A tablespace whose location lies in the data directory is stored through its link.
                 _ if *name == *self.backup.version_dir && !path.starts_with("pg_tblspc") => {}
-                _ if about.is_dir() => {
+                _ if meta.is_dir() => {
                     self.sink.folder(&path, 0o700)?;
-                    self.directory(&source, &path)?;
+                    self.add_dir(&source, &path)?;
                 }
-                rule if about.is_file() => self.file(&source, &path, rule)?,
+                rule if meta.is_file() => self.add_file(&source, &path, rule)?,
                 _ => {}
             }
         }
         Ok(())
     }
 
-    fn tablespace(&mut self, oid: u32, link: &Path, path: &Path) -> anyhow::Result<()> {
+    fn add_tablespace(&mut self, oid: u32, link: &Path, path: &Path) -> anyhow::Result<()> {
         let Some(location) = unless_vanished(fs::read_link(link), link)? else { return Ok(()) };
-        let visible = if location.is_absolute() { outside(self.supervisor, &location) } else { link.to_owned() };
+        let visible = if location.is_absolute() { host_path(self.supervisor, &location) } else { link.to_owned() };
         let (source, inner) = (visible.join(&self.backup.version_dir), path.join(&self.backup.version_dir));
         ensure!(source.is_dir(), "cannot read the tablespace in {}: mount it for the archiver too", location.display());
-        let source =
-            fs::named_in(&link.with_file_name(""), source).with_context(|| format!("cannot follow {}", link.display()))?;
+        let source = fs::resolve_untrusted(&link.with_file_name(""), source)
+            .with_context(|| format!("cannot follow {}", link.display()))?;
         self.tablespaces.insert(oid, location);
         self.sink.folder(path, 0o700)?;
         self.sink.folder(&inner, 0o700)?;
-        self.directory(&source, &inner)
+        self.add_dir(&source, &inner)
     }
 
-    fn file(&mut self, source: &Path, path: &Path, rule: Rule) -> anyhow::Result<()> {
+    fn add_file(&mut self, source: &Path, path: &Path, rule: Rule) -> anyhow::Result<()> {
         let opened = OpenOptions::new().read(true).custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(source);
         let Some(file) = unless_vanished(opened, source)? else { return Ok(()) };
-        let about = file.metadata()?;
+        let meta = file.metadata()?;
         // What is appended from now on is in the WAL.
-        let (mut rest, mut offset) = ((&file).take(about.len()), 0);
+        let (mut rest, mut offset) = ((&file).take(meta.len()), 0);
         loop {
             let length = rest.read(&mut self.buffer).with_context(|| format!("cannot read {}", source.display()))?;
             let bytes = &mut self.buffer[..length];
             if let (Rule::MainFork { segment }, Some(pages)) = (rule, self.backup.checksummed_pages) {
                 verify(&file, segment.wrapping_mul(pages), offset, bytes).with_context(|| source.display().to_string())?;
             }
-            self.sink.write(path, about.mode() & 0o777, offset, bytes)?;
+            self.sink.write(path, meta.mode() & 0o777, offset, bytes)?;
             if length == 0 {
                 return Ok(self.sink.close(path)?);
             }
@@ -163,10 +164,10 @@ impl Reader<'_> {
 
     /// A restore needs a connection to the server while that is still in recovery.
     fn wait_until_restorable(&mut self) -> anyhow::Result<()> {
-        let began = Instant::now();
+        let started = Instant::now();
         while !self.store_wal().and_then(|written| self.wal.opens_at(&written))? {
             ensure!(
-                began.elapsed() < OVERFLOW,
+                started.elapsed() < SUBXACT_TIMEOUT,
                 "the backup has waited an hour for a transaction with more than 64 subtransactions: end it on the primary"
             );
             sleep(POLL);

@@ -71,7 +71,7 @@ pub(super) fn unpack(mut input: impl BufRead, sink: &mut Sink) -> anyhow::Result
 
 impl Unpacker<'_> {
     fn write(&mut self, path: &Path, mut offset: u64, length: u64, input: &mut impl Read) -> anyhow::Result<()> {
-        let (mut target, patch) = (path.to_owned(), Path::new(fixups::FOLDER).join(self.patches.to_string()));
+        let (mut target, patch) = (path.to_owned(), Path::new(fixups::DIR).join(self.patches.to_string()));
         let file = self.open(path)?;
         let end = file.length;
         ensure!(offset <= end, "mariadb-backup left a gap in {}: set `backup.method: copy`", path.display());
@@ -89,13 +89,13 @@ impl Unpacker<'_> {
         Ok(())
     }
 
-    /// A file that comes again replaces the earlier one.
+    /// A file that is sent again replaces the earlier one.
     fn open(&mut self, path: &Path) -> anyhow::Result<&mut Entry> {
         let file = self.files.entry(path.to_owned()).or_default();
         if !file.is_open {
             *file = Entry { is_open: true, ..Entry::default() };
-            for folder in path.ancestors().skip(1).filter(|folder| folder.file_name().is_some()) {
-                self.sink.folder(folder, 0o700)?;
+            for dir in path.ancestors().skip(1).filter(|dir| dir.file_name().is_some()) {
+                self.sink.folder(dir, 0o700)?;
             }
             self.sink.remove(path)?;
             self.sink.write(path, MODE, 0, &[])?;

@@ -7,7 +7,7 @@ use std::{fmt, io};
 
 use anyhow::Context;
 use regent_core::EngineKind;
-use regent_engine::Heritage;
+use regent_engine::SourceProfile;
 use regent_node::config::Config;
 use regent_sys::file::write_private;
 use regent_sys::fs;
@@ -17,26 +17,25 @@ use super::rules::ClientAuthFiles;
 
 const FILE: &str = "adoption.json";
 
-/// PostgreSQL's, which Regent writes anew at every start.
-const WRITTEN_ANEW: [&str; 4] = ["pg_hba.conf", "pg_ident.conf", "postgresql.auto.conf", "postgresql.conf"];
+/// PostgreSQL files that Regent rewrites at every start.
+const OVERWRITTEN_FILES: [&str; 4] = ["pg_hba.conf", "pg_ident.conf", "postgresql.auto.conf", "postgresql.conf"];
 
-/// What has been done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Step {
-    /// Everything was found out; the old server may run.
-    Begun,
-    /// The old server is stopped, in order.
+    /// The inspection has passed. The old server may still run.
+    #[serde(rename = "begun")]
+    Inspected,
+    /// The old server was shut down cleanly.
     Stopped,
-    /// The data are in their new place, as they were.
+    /// The data directory is in its new location, unmodified.
     Moved,
-    /// Regent's accounts are being made in them.
+    /// Regent's accounts are being created.
     Claiming,
     /// The cluster can start.
     Adopted,
 }
 
-/// One adoption.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Journal {
     pub(super) step: Step,
@@ -45,15 +44,17 @@ pub(super) struct Journal {
     pub(super) to: PathBuf,
     /// The old server's unit, which was disabled.
     pub(super) unit: Option<String>,
-    pub(super) old: Heritage,
-    /// People's own rules for clients, as they are written for all members.
+    pub(super) old: SourceProfile,
+    /// The user's client authentication rules, as written for all members.
     #[serde(default)]
-    pub(super) doors: ClientAuthFiles,
-    /// Files of the data directory that Regent overwrites, as they were.
-    pub(super) kept: BTreeMap<String, Option<SavedFile>>,
+    #[serde(rename = "doors")]
+    pub(super) client_auth: ClientAuthFiles,
+    /// Original contents of the data directory files that Regent overwrites.
+    #[serde(rename = "kept")]
+    pub(super) saved_files: BTreeMap<String, Option<SavedFile>>,
 }
 
-/// What a file held. People's comments may be in another character set than the server's.
+/// File contents. A user's comments may be in a different encoding from the server's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(super) enum SavedFile {
@@ -61,19 +62,17 @@ pub(super) enum SavedFile {
     Bytes(Vec<u8>),
 }
 
-// === impl Journal ===
-
 impl Journal {
-    pub(super) fn new(config: &Config, from: PathBuf, to: PathBuf, old: Heritage, unit: Option<String>) -> Self {
+    pub(super) fn new(config: &Config, from: PathBuf, to: PathBuf, old: SourceProfile, unit: Option<String>) -> Self {
         Self {
-            step: Step::Begun,
+            step: Step::Inspected,
             cluster: config.cluster.clone(),
             from,
             to,
             unit,
             old,
-            doors: ClientAuthFiles::default(),
-            kept: BTreeMap::new(),
+            client_auth: ClientAuthFiles::default(),
+            saved_files: BTreeMap::new(),
         }
     }
 
@@ -92,54 +91,53 @@ impl Journal {
         let text = serde_json::to_vec_pretty(self)?;
         write_private(&path, &text).with_context(|| format!("cannot write {}", path.display()))?;
         if fs::is_root()
-            && let Err(error) = write_private(&roots_copy(directory), &text)
+            && let Err(error) = write_private(&root_copy_path(directory), &text)
         {
             eprintln!(
                 "warning: cannot write {}, so --undo may ask you to check the journal: {error}",
-                roots_copy(directory).display()
+                root_copy_path(directory).display()
             );
         }
         Ok(())
     }
 
-    /// Whether it was written so long ago that what it says of a server that runs may not hold any more.
+    /// Whether the journal is so old that its facts about a running server may be outdated.
     pub(super) fn is_stale(directory: &Path) -> bool {
         let written = fs::metadata(directory.join(FILE)).and_then(|file| file.modified());
         written.ok().and_then(|written| written.elapsed().ok()).is_none_or(|age| age.as_secs() > 60)
     }
 
     /// Whether the old server runs on data that Regent has not touched yet.
-    pub(super) fn runs_again(&self) -> bool {
+    pub(super) fn is_old_running(&self) -> bool {
         let is_unmoved = self.from == self.to || fs::read_dir(&self.to).map_or(true, |mut entries| entries.next().is_none());
         self.step < Step::Claiming && is_unmoved && super::old_server::find(&self.from).is_some()
     }
 
-    /// Notes a step; durable when this returns.
-    pub(super) fn reach(&mut self, step: Step, directory: &Path) -> anyhow::Result<()> {
+    /// Records a step durably.
+    pub(super) fn advance(&mut self, step: Step, directory: &Path) -> anyhow::Result<()> {
         self.step = step;
         self.write(directory)
     }
 
-    /// Remembers what Regent overwrites.
-    pub(super) fn keep_files(&mut self, engine: EngineKind) -> anyhow::Result<()> {
+    pub(super) fn save_files(&mut self, engine: EngineKind) -> anyhow::Result<()> {
         if engine != EngineKind::Postgres {
             return Ok(());
         }
-        for name in WRITTEN_ANEW {
+        for name in OVERWRITTEN_FILES {
             let path = self.from.join(name);
             let text = match read_setting_file(&self.from, name) {
                 Ok(bytes) => Some(SavedFile::from(bytes)),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => None,
                 Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
             };
-            self.kept.insert(name.to_owned(), text);
+            self.saved_files.insert(name.to_owned(), text);
         }
         Ok(())
     }
 
     pub(super) fn remove(directory: &Path) -> anyhow::Result<()> {
         let path = directory.join(FILE);
-        let _only_root_has_one = fs::remove_file(roots_copy(directory));
+        let _only_root_has_one = fs::remove_file(root_copy_path(directory));
         fs::remove_file(&path).with_context(|| format!("cannot remove {}", path.display()))
     }
 }
@@ -162,17 +160,15 @@ fn read_unchanged(directory: &Path) -> io::Result<Vec<u8>> {
         io::Result::Ok((file.metadata()?.uid(), io::read_to_string(file)?.into_bytes()))
     };
     let (owner, text) = read(directory.join(FILE))?;
-    if !fs::is_root() || owner == 0 || read(roots_copy(directory)).is_ok_and(|(owner, copy)| owner == 0 && copy == text) {
+    if !fs::is_root() || owner == 0 || read(root_copy_path(directory)).is_ok_and(|(owner, copy)| owner == 0 && copy == text) {
         return Ok(text);
     }
     Err(io::Error::other("another user may have changed it: check the paths in it, then make root its owner (chown)"))
 }
 
-fn roots_copy(directory: &Path) -> PathBuf {
+fn root_copy_path(directory: &Path) -> PathBuf {
     directory.with_added_extension(FILE)
 }
-
-// === impl SavedFile ===
 
 impl From<Vec<u8>> for SavedFile {
     fn from(bytes: Vec<u8>) -> Self {
@@ -192,7 +188,7 @@ impl AsRef<[u8]> for SavedFile {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Begun => "the old server may still run",
+            Self::Inspected => "the old server may still run",
             Self::Stopped => "the old server is stopped",
             Self::Moved => "the data have been moved",
             Self::Claiming => "Regent's accounts are being created",
@@ -206,28 +202,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_regent_overwrites_is_in_the_journal_before() {
+    fn journal_saves_the_files_that_regent_overwrites() {
         let (old, agent) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         fs::write(old.path().join("pg_hba.conf"), "local all all peer\n").unwrap();
         let latin1 = b"# gepr\xfcft\nport = 5432\n";
         fs::write(old.path().join("postgresql.conf"), latin1).unwrap();
         let mut journal = Journal {
-            step: Step::Begun,
+            step: Step::Inspected,
             cluster: "c".to_owned(),
             from: old.path().to_owned(),
             to: "/d/data".into(),
             unit: None,
-            old: Heritage::default(),
-            doors: ClientAuthFiles::default(),
-            kept: BTreeMap::new(),
+            old: SourceProfile::default(),
+            client_auth: ClientAuthFiles::default(),
+            saved_files: BTreeMap::new(),
         };
-        journal.keep_files(EngineKind::Postgres).unwrap();
-        journal.reach(Step::Stopped, agent.path()).unwrap();
+        journal.save_files(EngineKind::Postgres).unwrap();
+        journal.advance(Step::Stopped, agent.path()).unwrap();
         let read = Journal::read(agent.path()).unwrap().unwrap();
         assert_eq!(read.step, Step::Stopped);
-        assert_eq!(read.kept["pg_hba.conf"], Some(SavedFile::Text("local all all peer\n".to_owned())));
-        assert_eq!(read.kept["postgresql.conf"], Some(SavedFile::Bytes(latin1.to_vec())));
-        assert_eq!(read.kept["pg_ident.conf"], None);
+        assert_eq!(read.saved_files["pg_hba.conf"], Some(SavedFile::Text("local all all peer\n".to_owned())));
+        assert_eq!(read.saved_files["postgresql.conf"], Some(SavedFile::Bytes(latin1.to_vec())));
+        assert_eq!(read.saved_files["pg_ident.conf"], None);
         assert!(Journal::read(old.path()).unwrap().is_none());
     }
 }

@@ -24,7 +24,7 @@ pub(super) fn is_mount_point(directory: &Path) -> bool {
 pub(super) fn image_layer(directory: &Path) -> Option<Finding> {
     let is_overlay = statfs(directory).ok()?.f_type == 0x794c_7630;
     (is_overlay && fs::metadata(directory).ok()?.nlink() == 1).then(|| {
-        Finding::refuse(
+        Finding::blocker(
             format!("{} is part of an overlayfs image and cannot be renamed", directory.display()),
             "stop the server, move the directory to a volume with `mv`, and start the server there",
         )

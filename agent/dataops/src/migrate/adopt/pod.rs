@@ -11,51 +11,51 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use regent_core::{MemberId, Reason};
-use regent_engine::Holdings;
-use regent_kube::Happening;
+use regent_engine::ServerPosition;
+use regent_kube::PodEvent;
 use regent_node::config::Config;
 use regent_node::logs::LogFormat;
 use regent_node::pod::existing_data;
 use regent_node::{disk_reserve, logs, pod};
 use regent_sys::fs;
 
+use super::inspection_server::InspectionServer;
 use super::journal::{Journal, Step};
-use super::restart_source::InspectionServer;
-use super::{AdoptArgs, data_dir, examine, go_on, in_runtime, mounted, old_server, replica, undo};
+use super::{AdoptArgs, data_dir, in_runtime, inspect, mounted_config, old_server, replica, resume, undo};
 
-/// Stands in the old place while the data are elsewhere: an image begins with an empty database where there is nothing.
-const SIGN: &str = "adopted-by-regent.txt";
-const WORDS: &str = "Regent has adopted the database that was here: it is in the folder regent/data of this volume.\n\
+/// Keeps the old data directory non-empty. A container image would initialize a new database in an empty one.
+const NOTICE_FILE: &str = "adopted-by-regent.txt";
+const NOTICE_TEXT: &str = "Regent has adopted the database that was here: it is in the folder regent/data of this volume.\n\
     To bring it back, set the annotation regent.dev/existing-data: return on the StatefulSet's pod template.\n";
 
 pub(super) fn run(args: &AdoptArgs) -> anyhow::Result<()> {
     let _control = logs::start(LogFormat::Text);
     regent_consensus::tls::install_provider();
-    let done = if args.undo { give_back(args) } else { adopt(args).and_then(|()| pod::hand_over()) };
-    if let Err(error) = &done {
+    let result = if args.undo { roll_back(args) } else { adopt(args).and_then(|()| pod::share_state_dir()) };
+    if let Err(error) = &result {
         let (reason, action) = if args.undo { ("ReturnFailed", "Return") } else { ("AdoptionFailed", "Adopt") };
-        let happening = Happening::warning(reason, action, format!("{error:#}"));
+        let event = PodEvent::warning(reason, action, format!("{error:#}"));
         in_runtime(async {
-            pod::tell_people(happening).await;
+            pod::record_event(event).await;
             Ok(())
         })?;
     }
-    done
+    result
 }
 
 fn adopt(args: &AdoptArgs) -> anyhow::Result<()> {
     if pod::is_member()? {
         println!("This member belongs to its cluster: there is nothing to adopt.");
-        tell_news(args);
+        warn_config_changes(args);
         return Ok(());
     }
-    let config = args.source.load_alone()?;
-    // They count now; later edits do not.
-    mounted::news(&config);
-    let me = config.written_id().unwrap_or(MemberId(1));
+    let config = args.source.load_unmerged()?;
+    // Record the baseline: mounted files apply now, and later edits are ignored.
+    mounted_config::changed_options(&config);
+    let me = config.configured_id().unwrap_or(MemberId(1));
     let journal = match Journal::read(&config.directory)? {
         Some(journal) => {
-            stop_in_order(&config, &journal)?;
+            ensure_clean_shutdown(&config, &journal)?;
             journal
         }
         None => match begin(args, &config)? {
@@ -64,50 +64,50 @@ fn adopt(args: &AdoptArgs) -> anyhow::Result<()> {
             None => return in_runtime(pod::await_inherited()),
         },
     };
-    // Before anything is moved: from here on nobody takes the label away without a way back.
-    ensure!(in_runtime(pod::claims())?, "another pod has already bootstrapped the cluster");
-    let held = journal.old.held.clone();
+    // Claim before moving anything: from here on, removing the label requires a rollback.
+    ensure!(in_runtime(pod::claim_bootstrap())?, "another pod has already bootstrapped the cluster");
+    let contents = journal.old.held.clone();
     if journal.step != Step::Adopted {
-        in_runtime(go_on(args, config, me, journal))?;
+        in_runtime(resume(args, config, me, journal))?;
     }
-    in_runtime(pod::share_inherited(&held))?;
+    in_runtime(pod::share_inherited(&contents))?;
     println!("The database is adopted: this pod's agent bootstraps the cluster from it.");
     Ok(())
 }
 
-/// One pod for all. Whatever goes wrong here keeps no member from starting.
-fn tell_news(args: &AdoptArgs) {
-    let (Ok(true), Ok(config)) = (pod::is_first_pod(), args.source.load_alone()) else { return };
-    let news = mounted::news(&config);
-    if news.is_empty() {
+/// Only the first pod warns. A failure here never prevents a member from starting.
+fn warn_config_changes(args: &AdoptArgs) {
+    let (Ok(true), Ok(config)) = (pod::is_first_pod(), args.source.load_unmerged()) else { return };
+    let changes = mounted_config::changed_options(&config);
+    if changes.is_empty() {
         return;
     }
-    let words = format!(
+    let message = format!(
         "configuration files mounted into the pod are ignored since the adoption, but now set {}: put that into the annotation \
          regent.dev/server-settings",
-        news.join(", ")
+        changes.join(", ")
     );
-    println!("{words}");
-    let happening = Happening::warning("SettingsFilesChanged", "Adopt", words);
-    let _told = in_runtime(async {
-        pod::tell_people(happening).await;
+    println!("{message}");
+    let event = PodEvent::warning("SettingsFilesChanged", "Adopt", message);
+    let _sent = in_runtime(async {
+        pod::record_event(event).await;
         Ok(())
     });
 }
 
-/// Looks for a database, and examines it. `None`: there is none, and none is expected.
+/// Finds and inspects the database to adopt. Returns `None` if this pod clones the cluster instead.
 fn begin(args: &AdoptArgs, config: &Config) -> anyhow::Result<Option<Journal>> {
     let database = config.database.as_ref().context("a witness has no database")?;
     // `<mount>/regent/data`
     let volume = database.data_dir.ancestors().nth(2).context("the data directory is not a subdirectory of a volume")?;
-    if replica::is_begun(volume) {
+    if replica::is_interrupted(volume) {
         println!("The old replica's data are in {}.", replica::put_aside(volume)?.display());
     }
     let is_first = pod::is_first_pod()?;
-    let founds = is_first && !in_runtime(pod::is_founded())?;
-    let Some(data) = existing_data::place(volume) else {
+    let bootstraps = is_first && !in_runtime(pod::is_bootstrapped())?;
+    let Some(data) = existing_data::find_data_dir(volume) else {
         ensure!(
-            !founds || database.data_dir.exists(),
+            !bootstraps || database.data_dir.exists(),
             Reason::SourceNotEligible.tag(
                 "there is no database on this volume to adopt: correct regent.dev/data-dir, or remove regent.dev/existing-data \
                  to create a new one"
@@ -116,9 +116,9 @@ fn begin(args: &AdoptArgs, config: &Config) -> anyhow::Result<Option<Journal>> {
         println!("There is no other database on this volume: this member clones the cluster's data.");
         return Ok(None);
     };
-    // After a way back this may be all that there is.
+    // After a rollback, this may be the only copy of the data.
     ensure!(
-        founds || !is_first,
+        bootstraps || !is_first,
         Reason::AlreadyBootstrapped.tag(format!(
             "{} holds a database, but cluster {1} is already bootstrapped: to adopt it again, delete ConfigMap {1}-regent, \
              Service {1}-primary and its EndpointSlices, then this pod",
@@ -126,14 +126,14 @@ fn begin(args: &AdoptArgs, config: &Config) -> anyhow::Result<Option<Journal>> {
             config.cluster
         ))
     );
-    if !founds {
+    if !bootstraps {
         set_aside(config, &data)?;
         return Ok(None);
     }
     println!("Found a database in {}: starting its server to inspect it.", data.display());
     let mut old = InspectionServer::start(config, &data)?;
     let (login, password_file) = old.login(config, &data)?;
-    let asked = AdoptArgs {
+    let adopt_args = AdoptArgs {
         source: args.source.clone(),
         from: Some(data),
         dry_run: false,
@@ -146,29 +146,31 @@ fn begin(args: &AdoptArgs, config: &Config) -> anyhow::Result<Option<Journal>> {
         password_file,
         json: false,
     };
-    examine(&asked, config, database)
+    inspect(&adopt_args, config, database)
 }
 
-/// A server that replicated with the adopted one has nothing that the cluster lacks, or a person decides.
+/// Sets an old replica's data aside if the adopted server has all its transactions. Otherwise the user must decide.
 fn set_aside(config: &Config, data: &Path) -> anyhow::Result<()> {
     const REMEDY: &str = "if you need none of its data, delete this pod and its volume claim to clone the cluster's";
-    // Whoever adopts tells both in one.
+    // The adopting pod publishes its settings and its position together.
     in_runtime(pod::await_inherited())?;
-    let adopted = in_runtime(pod::adopted_held())?;
+    let adopted = in_runtime(pod::adopted_position())?;
     println!("Found a database in {}: starting its server to read its position.", data.display());
     let mut old = InspectionServer::start(config, data)?;
     let (login, password) = old.login(config, data)?;
     let server = old_server::find(data).context("the old server has exited")?;
-    let held = server.ask(config.engine, Some(&login), password.as_deref())?.heritage.held;
+    let contents = server.inspect(config.engine, Some(&login), password.as_deref())?.heritage.held;
     drop(old);
-    let told = |held: &Holdings| held.position.as_ref().map_or_else(|| "an unknown position".to_owned(), ToString::to_string);
+    let describe = |contents: &ServerPosition| {
+        contents.position.as_ref().map_or_else(|| "an unknown position".to_owned(), ToString::to_string)
+    };
     ensure!(
-        adopted.contains(&held) == Some(true),
+        adopted.contains(&contents) == Some(true),
         Reason::SourceNotEligible.tag(format!(
             "{} holds a database that may have transactions the cluster lacks: it is at {}, the adopted one was at {}; {REMEDY}",
             data.display(),
-            told(&held),
-            told(&adopted)
+            describe(&contents),
+            describe(&adopted)
         ))
     );
     let (used, free) = (regent_supervisor::used_bytes(data)?, disk_reserve::free(data)?);
@@ -187,18 +189,20 @@ fn set_aside(config: &Config, data: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An adoption that was interrupted right at its beginning may have left a server that was killed.
-fn stop_in_order(config: &Config, journal: &Journal) -> anyhow::Result<()> {
-    if journal.step == Step::Begun && data_dir::not_clean(&journal.from, config.engine, &journal.old.log_index).is_some() {
+/// An adoption that was interrupted in its first step may have left a killed server. Starts it and stops it cleanly.
+fn ensure_clean_shutdown(config: &Config, journal: &Journal) -> anyhow::Result<()> {
+    if journal.step == Step::Inspected
+        && data_dir::unclean_shutdown(&journal.from, config.engine, &journal.old.log_index).is_some()
+    {
         InspectionServer::start(config, &journal.from)?.login(config, &journal.from)?;
     }
     Ok(())
 }
 
-fn give_back(args: &AdoptArgs) -> anyhow::Result<()> {
-    let config = args.source.load_alone()?;
+fn roll_back(args: &AdoptArgs) -> anyhow::Result<()> {
+    let config = args.source.load_unmerged()?;
     let database = config.database.as_ref().context("a witness has no database")?;
-    let (data, me) = (database.data_dir.clone(), config.written_id().unwrap_or(MemberId(1)));
+    let (data, me) = (database.data_dir.clone(), config.configured_id().unwrap_or(MemberId(1)));
     let Some(journal) = Journal::read(&config.directory)? else {
         if data.exists() {
             bail!(
@@ -210,35 +214,34 @@ fn give_back(args: &AdoptArgs) -> anyhow::Result<()> {
         return Ok(());
     };
     if journal.step >= Step::Stopped {
-        take_sign(&journal.from)?;
+        remove_notice(&journal.from)?;
     }
     in_runtime(undo::run(args, config, me, journal))?;
-    data.parent().map_or(Ok(()), clear)
+    data.parent().map_or(Ok(()), remove_own_dir)
 }
 
-/// Removes Regent's folder, which MariaDB would take for a database; unless there are folders in it, which may be somebody's data.
-fn clear(folder: &Path) -> anyhow::Result<()> {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+/// Removes Regent's directory, which MariaDB would treat as a database. Keeps it if it has subdirectories, which may hold data.
+fn remove_own_dir(dir: &Path) -> anyhow::Result<()> {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         if entry.file_type()?.is_file() {
             fs::remove_file(entry.path()).with_context(|| format!("cannot remove {}", entry.path().display()))?;
         }
     }
-    let _has_folders = fs::remove_dir(folder);
+    let _has_subdirs = fs::remove_dir(dir);
     Ok(())
 }
 
-/// Leaves word in the place that the data have left.
-pub(super) fn leave_sign(from: &Path) -> anyhow::Result<()> {
+pub(super) fn write_notice(from: &Path) -> anyhow::Result<()> {
     let write = || {
         fs::create_dir_all(from)?;
-        fs::write(from.join(SIGN), WORDS)
+        fs::write(from.join(NOTICE_FILE), NOTICE_TEXT)
     };
     write().with_context(|| format!("cannot write a notice in {}", from.display()))
 }
 
-/// Takes it away again, with the place if that was made for it.
-pub(super) fn take_sign(from: &Path) -> anyhow::Result<()> {
-    match fs::remove_file(from.join(SIGN)) {
+/// Also removes the directory if the notice was its only file.
+pub(super) fn remove_notice(from: &Path) -> anyhow::Result<()> {
+    match fs::remove_file(from.join(NOTICE_FILE)) {
         Ok(()) => {
             let _has_more = fs::remove_dir(from);
             Ok(())
@@ -253,27 +256,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_folder_of_regent_goes_unless_it_holds_folders() {
+    fn own_directory_is_removed_unless_it_has_subdirectories() {
         let volume = tempfile::tempdir().unwrap();
         let regent = volume.path().join("regent");
         fs::create_dir_all(regent.join("data.before")).unwrap();
         fs::write(regent.join(".data.regent-probe"), "").unwrap();
-        clear(&regent).unwrap();
+        remove_own_dir(&regent).unwrap();
         assert!(regent.join("data.before").exists());
         fs::remove_dir(regent.join("data.before")).unwrap();
-        clear(&regent).unwrap();
-        clear(&regent).unwrap();
+        remove_own_dir(&regent).unwrap();
+        remove_own_dir(&regent).unwrap();
         assert!(!regent.exists());
     }
 
     #[test]
-    fn the_old_place_is_never_empty_while_its_data_are_elsewhere() {
+    fn notice_keeps_the_old_data_directory_non_empty() {
         let volume = tempfile::tempdir().unwrap();
         let old = volume.path().join("pgdata");
-        leave_sign(&old).unwrap();
-        assert!(fs::read_to_string(old.join(SIGN)).unwrap().contains("regent.dev/existing-data: return"));
-        take_sign(&old).unwrap();
-        take_sign(&old).unwrap();
+        write_notice(&old).unwrap();
+        assert!(fs::read_to_string(old.join(NOTICE_FILE)).unwrap().contains("regent.dev/existing-data: return"));
+        remove_notice(&old).unwrap();
+        remove_notice(&old).unwrap();
         assert!(!old.exists());
     }
 }

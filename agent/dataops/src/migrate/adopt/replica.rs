@@ -5,15 +5,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use regent_core::Reason;
-use regent_engine::Heritage;
+use regent_engine::SourceProfile;
 use regent_node::config::{Config, Database};
 use regent_node::pod::existing_data::ASIDE;
 use regent_sys::fs;
 
-use super::{AdoptArgs, data_dir, how_to_stop, mounts, old_server};
+use super::{AdoptArgs, check_stop_flags, data_dir, mounts, old_server};
 
-/// In the root of a volume: what is set aside, until all of it is there.
-const PART: &str = "before-regent.part";
+/// In the root of a volume: collects the files that are being set aside, until all have moved.
+const STAGING_DIR: &str = "before-regent.part";
 
 pub(super) fn set_aside(args: &AdoptArgs, config: &Config, database: &Database) -> anyhow::Result<()> {
     let from = args.from.clone().unwrap_or_else(|| database.data_dir.clone());
@@ -32,7 +32,7 @@ pub(super) fn set_aside(args: &AdoptArgs, config: &Config, database: &Database) 
                 .tag(format!("no server runs on {}, so its replication source is unknown: start it as usual", from.display()))
         );
     };
-    let old = server.ask(config.engine, args.login.as_deref(), args.password_file.as_deref())?.heritage;
+    let old = server.inspect(config.engine, args.login.as_deref(), args.password_file.as_deref())?.heritage;
     if old.upstream.is_empty() {
         bail!(Reason::SourceNotEligible.tag(format!(
             "the server on {} is not a replica, so it may hold data that no other has. Adopt it if the others are its replicas; \
@@ -40,9 +40,9 @@ pub(super) fn set_aside(args: &AdoptArgs, config: &Config, database: &Database) 
             from.display()
         )));
     }
-    if let Some(why) = is_needed(&old) {
+    if let Some(reason) = blocker(&old) {
         bail!(Reason::SourceNotEligible.tag(format!(
-            "the server on {} replicates from {}, but {why}; nothing was changed",
+            "the server on {} replicates from {}, but {reason}; nothing was changed",
             from.display(),
             old.upstream
         )));
@@ -50,13 +50,13 @@ pub(super) fn set_aside(args: &AdoptArgs, config: &Config, database: &Database) 
     if let Some(finding) = mounts::image_layer(&from) {
         bail!(Reason::SourceNotEligible.tag(format!("{finding}; nothing was changed")));
     }
-    let aside = free_place(&from)?;
+    let aside = unused_path(&from)?;
     println!("The server on {} is a replica of {}.", from.display(), old.upstream);
     if args.dry_run {
         println!("It would be stopped, and its data set aside in {}.", aside.display());
         return Ok(());
     }
-    if let Some(finding) = how_to_stop(args, &server).filter(|finding| finding.refuses) {
+    if let Some(finding) = check_stop_flags(args, &server).filter(|finding| finding.refuses) {
         bail!("{finding}; nothing was changed");
     }
     println!("stopping it …");
@@ -71,8 +71,8 @@ pub(super) fn set_aside(args: &AdoptArgs, config: &Config, database: &Database) 
     Ok(())
 }
 
-/// Why others may need what it holds, or that it runs; with the remedy.
-fn is_needed(old: &Heritage) -> Option<String> {
+/// Why this replica's data or service may still be needed, with the remedy.
+fn blocker(old: &SourceProfile) -> Option<String> {
     if old.writable {
         return Some(
             "it is writable, and may hold data that no other has: stop all writes to it, SET GLOBAL read_only = 1, and try again"
@@ -83,20 +83,20 @@ fn is_needed(old: &Heritage) -> Option<String> {
     (!followers.is_empty()).then(|| format!("others replicate from it: {followers}. Stop them or set them aside first"))
 }
 
-/// Sets the data aside; returns where they are.
+/// Returns the new location.
 pub(super) fn put_aside(from: &Path) -> anyhow::Result<PathBuf> {
-    let aside = free_place(from)?;
+    let aside = unused_path(from)?;
     move_aside(from, &aside)?;
     Ok(aside)
 }
 
-/// Whether [`put_aside`] was interrupted at the root of this volume: nothing there looks like a database any more.
-pub(super) fn is_begun(volume: &Path) -> bool {
-    volume.join(PART).exists()
+/// Whether [`put_aside`] was interrupted in the root of this volume, which then no longer looks like a data directory.
+pub(super) fn is_interrupted(volume: &Path) -> bool {
+    volume.join(STAGING_DIR).exists()
 }
 
-/// A name that nothing has yet: with something appended, or that of a folder in it where it is the root of a volume.
-fn free_place(from: &Path) -> anyhow::Result<PathBuf> {
+/// An unused path: `from` with a suffix, or a subdirectory if `from` is a mount point.
+fn unused_path(from: &Path) -> anyhow::Result<PathBuf> {
     let is_root = mounts::is_mount_point(from);
     let name = |number: u32| match (is_root, number) {
         (true, 1) => from.join(ASIDE),
@@ -104,17 +104,17 @@ fn free_place(from: &Path) -> anyhow::Result<PathBuf> {
         (false, 1) => PathBuf::from(format!("{}.{ASIDE}", from.display())),
         (false, number) => PathBuf::from(format!("{}.{ASIDE}-{number}", from.display())),
     };
-    (1..100).map(name).find(|place| !place.exists()).context("there are too many directories that were set aside: remove some")
+    (1..100).map(name).find(|path| !path.exists()).context("there are too many directories that were set aside: remove some")
 }
 
 fn move_aside(from: &Path, aside: &Path) -> anyhow::Result<()> {
-    let (mut whole, mut parent) = (from.to_owned(), from.parent().context("the data directory has no parent")?);
+    let (mut source, mut parent) = (from.to_owned(), from.parent().context("the data directory has no parent")?);
     if aside.starts_with(from) {
-        // File by file: an attempt that is interrupted goes on there.
-        (whole, parent) = (from.join(PART), from);
-        data_dir::pour(from, &whole)?;
+        // Moves file by file. An interrupted attempt resumes in the staging directory.
+        (source, parent) = (from.join(STAGING_DIR), from);
+        data_dir::move_contents(from, &source)?;
     }
-    fs::rename(&whole, aside).with_context(|| format!("cannot rename {} to {}", whole.display(), aside.display()))?;
+    fs::rename(&source, aside).with_context(|| format!("cannot rename {} to {}", source.display(), aside.display()))?;
     fs::open(parent)?.sync_all().with_context(|| format!("cannot sync {}", parent.display()))
 }
 
@@ -123,35 +123,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_that_others_write_to_or_read_from_is_not_set_aside() {
-        let replica = Heritage { upstream: "db1".to_owned(), ..Heritage::default() };
-        assert_eq!(is_needed(&replica), None);
-        assert!(is_needed(&Heritage { writable: true, ..replica.clone() }).is_some_and(|why| why.contains("read_only")));
-        assert!(is_needed(&Heritage { followers: vec!["db3".to_owned()], ..replica }).is_some_and(|why| why.contains("db3")));
+    fn writable_or_cascading_replica_is_not_set_aside() {
+        let replica = SourceProfile { upstream: "db1".to_owned(), ..SourceProfile::default() };
+        assert_eq!(blocker(&replica), None);
+        assert!(blocker(&SourceProfile { writable: true, ..replica.clone() }).is_some_and(|reason| reason.contains("read_only")));
+        assert!(
+            blocker(&SourceProfile { followers: vec!["db3".to_owned()], ..replica }).is_some_and(|reason| reason.contains("db3"))
+        );
     }
 
     #[test]
-    fn what_lies_at_the_root_of_a_volume_is_set_aside_as_a_whole_or_not_yet() {
+    fn interrupted_move_in_a_volume_root_is_resumed() {
         let volume = tempfile::tempdir().unwrap();
         let (root, aside) = (volume.path(), volume.path().join(ASIDE));
-        for name in ["shop", "regent-agent", PART] {
+        for name in ["shop", "regent-agent", STAGING_DIR] {
             fs::create_dir(root.join(name)).unwrap();
         }
-        fs::write(root.join(PART).join("ibdata1"), "moved before the interruption").unwrap();
-        assert!(is_begun(root));
+        fs::write(root.join(STAGING_DIR).join("ibdata1"), "moved before the interruption").unwrap();
+        assert!(is_interrupted(root));
         move_aside(root, &aside).unwrap();
-        assert!(aside.join("ibdata1").exists() && aside.join("shop").exists() && !is_begun(root));
+        assert!(aside.join("ibdata1").exists() && aside.join("shop").exists() && !is_interrupted(root));
         assert!(root.join("regent-agent").exists());
     }
 
     #[test]
-    fn data_are_set_aside_under_a_name_that_nothing_has() {
+    fn data_is_set_aside_under_an_unused_name() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         for expected in ["data.before-regent", "data.before-regent-2"] {
             fs::create_dir(&data).unwrap();
             fs::write(data.join("ibdata1"), "").unwrap();
-            let aside = free_place(&data).unwrap();
+            let aside = unused_path(&data).unwrap();
             assert_eq!(aside, dir.path().join(expected));
             move_aside(&data, &aside).unwrap();
             assert!(aside.join("ibdata1").exists() && !data.exists());

@@ -5,65 +5,66 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use regent_core::EngineKind;
-use regent_engine::{Examined, Finding};
+use regent_engine::{Finding, PreflightReport};
 use regent_node::config::Config;
-use regent_node::config::source::Source;
+use regent_node::config::source::ConfigSource;
 use serde::Serialize;
 
 use super::data_dir::DataDirFacts;
 use super::journal::Journal;
 use super::old_server::OldServer;
 
-/// Bytes a second that a copy takes over a network of 1 Gbit/s.
-const COPIES_AT: u64 = 100 << 20;
+/// Bytes per second over a 1 Gbit/s network.
+const COPY_RATE: u64 = 100 << 20;
 
-/// Everything that was found out.
 #[derive(Serialize)]
 pub(super) struct Report<'a> {
     engine: EngineKind,
     version: &'a str,
     from: &'a Path,
     to: &'a Path,
-    /// The old server's process.
+    /// The old server's PID.
     process: Option<i32>,
     unit: Option<&'a str>,
     bytes: u64,
-    holds: &'a str,
-    /// How long another member copies, s.
+    #[serde(rename = "holds")]
+    contents: &'a str,
+    /// Estimated time for another member to clone the data.
     copy_seconds: u64,
     findings: &'a [Finding],
-    comes_along: &'a BTreeMap<String, String>,
-    in_the_data: Vec<&'a PathBuf>,
-    regents_own: &'a BTreeMap<String, String>,
-    /// Lines of `pg_hba.conf`, as they count from now on.
+    #[serde(rename = "comes_along")]
+    imported_settings: &'a BTreeMap<String, String>,
+    #[serde(rename = "in_the_data")]
+    imported_files: Vec<&'a PathBuf>,
+    #[serde(rename = "regents_own")]
+    overridden_settings: &'a BTreeMap<String, String>,
+    /// The `pg_hba.conf` lines that apply from now on.
     #[serde(skip_serializing_if = "Option::is_none")]
     client_rules: Option<&'a str>,
 }
 
-// === impl Report ===
-
 impl<'a> Report<'a> {
     pub(super) fn new(
         engine: EngineKind,
-        place: &'a DataDirFacts,
+        facts: &'a DataDirFacts,
         server: Option<&'a OldServer>,
-        old: &'a Examined,
+        old: &'a PreflightReport,
         findings: &'a [Finding],
     ) -> Self {
         Self {
             engine,
             version: &old.heritage.version,
-            from: &place.from,
-            to: &place.to,
+            from: &facts.from,
+            to: &facts.to,
             process: server.map(|server| server.pid),
             unit: server.and_then(|server| server.unit.as_deref()),
-            bytes: place.used,
-            holds: &old.holds,
-            copy_seconds: place.used.div_ceil(COPIES_AT),
+            bytes: facts.used,
+            contents: &old.holds,
+            copy_seconds: facts.used.div_ceil(COPY_RATE),
             findings,
-            comes_along: &old.heritage.settings,
-            in_the_data: old.heritage.files.iter().map(|file| &file.path).collect(),
-            regents_own: &old.heritage.taken,
+            imported_settings: &old.heritage.settings,
+            imported_files: old.heritage.files.iter().map(|file| &file.path).collect(),
+            overridden_settings: &old.heritage.taken,
             client_rules: None,
         }
     }
@@ -77,38 +78,37 @@ impl<'a> Report<'a> {
             println!("{}", serde_json::to_string_pretty(self)?);
             return Ok(());
         }
-        println!("{} {} in {}, {} MiB: {}", self.engine, self.version, self.from.display(), self.bytes >> 20, self.holds);
+        println!("{} {} in {}, {} MiB: {}", self.engine, self.version, self.from.display(), self.bytes >> 20, self.contents);
         for (title, refuses) in [("Blocks the adoption:", true), ("Good to know:", false)] {
-            let part: Vec<&Finding> = self.findings.iter().filter(|finding| finding.refuses == refuses).collect();
-            if !part.is_empty() {
+            let group: Vec<&Finding> = self.findings.iter().filter(|finding| finding.refuses == refuses).collect();
+            if !group.is_empty() {
                 println!("\n{title}");
-                part.iter().for_each(|finding| println!("  * {finding}"));
+                group.iter().for_each(|finding| println!("  * {finding}"));
             }
         }
-        list("Migrated as database parameters:", self.comes_along);
-        if !self.in_the_data.is_empty() {
-            let names: Vec<String> = self.in_the_data.iter().map(|path| path.display().to_string()).collect();
+        print_settings("Migrated as database parameters:", self.imported_settings);
+        if !self.imported_files.is_empty() {
+            let names: Vec<String> = self.imported_files.iter().map(|path| path.display().to_string()).collect();
             println!("\nMigrated in the data directory: {}", names.join(", "));
         }
         if let Some(rules) = self.client_rules {
             println!("\nMigrated as client authentication rules (a client of a router has the address of that member):");
             rules.lines().filter(|line| !line.starts_with('#')).for_each(|line| println!("  {line}"));
         }
-        list("Overridden by Regent from now on:", self.regents_own);
-        println!("\nEach other member copies the data in about {}.", duration(Duration::from_secs(self.copy_seconds)));
+        print_settings("Overridden by Regent from now on:", self.overridden_settings);
+        println!("\nEach other member copies the data in about {}.", format_duration(Duration::from_secs(self.copy_seconds)));
         Ok(())
     }
 }
 
-fn list(title: &str, settings: &BTreeMap<String, String>) {
+fn print_settings(title: &str, settings: &BTreeMap<String, String>) {
     if !settings.is_empty() {
         println!("\n{title}");
         settings.iter().for_each(|(name, value)| println!("  {name} = {value}"));
     }
 }
 
-/// As people say it.
-fn duration(time: Duration) -> String {
+fn format_duration(time: Duration) -> String {
     match time.as_secs() {
         seconds @ 0..120 => format!("{} s", seconds.max(1)),
         seconds @ 120..7200 => format!("{} min", seconds.div_ceil(60)),
@@ -116,12 +116,11 @@ fn duration(time: Duration) -> String {
     }
 }
 
-/// What is left to do.
-pub(super) fn next_steps(source: &Source, config: &Config, journal: &Journal, took: Duration) {
-    println!("\nAdopted in {}: the data are in {}.", duration(took), journal.to.display());
+pub(super) fn print_next_steps(source: &ConfigSource, config: &Config, journal: &Journal, elapsed: Duration) {
+    println!("\nAdopted in {}: the data are in {}.", format_duration(elapsed), journal.to.display());
     println!("1. Start this member: `systemctl enable --now regent-supervisor regent-agent`, or `regent run {source}`");
     if let Some(settings) = config.database.as_ref().and_then(|database| database.server_settings_file.as_ref()) {
-        let rules = config.database.iter().flat_map(|database| journal.doors.files(database)).map(|(file, _)| file);
+        let rules = config.database.iter().flat_map(|database| journal.client_auth.files(database)).map(|(file, _)| file);
         let files: Vec<String> = [settings.as_path()].into_iter().chain(rules).map(|file| file.display().to_string()).collect();
         println!("2. Copy {} to the same path on the other members.", files.join(", "));
     }
@@ -134,8 +133,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_told_as_people_say_them() {
-        let said = |seconds| duration(Duration::from_secs(seconds));
-        assert_eq!([said(0), said(119), said(121), said(7201)], ["1 s", "119 s", "3 min", "3 h"]);
+    fn durations_are_rounded_to_readable_units() {
+        let text = |seconds| format_duration(Duration::from_secs(seconds));
+        assert_eq!([text(0), text(119), text(121), text(7201)], ["1 s", "119 s", "3 min", "3 h"]);
     }
 }

@@ -13,7 +13,7 @@ use regent_sys::file::write_private;
 use regent_sys::fs;
 use serde::{Deserialize, Serialize};
 
-/// What is written for it, if anything.
+/// The contents of the files to write, if any.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ClientAuthFiles {
     /// For `database.client_rules_file`.
@@ -22,64 +22,65 @@ pub(super) struct ClientAuthFiles {
     pub(super) maps: Option<String>,
 }
 
-/// Options of rules that are passwords.
+/// `pg_hba.conf` options that contain passwords.
 const SECRETS: [&str; 2] = ["ldapbindpasswd", "radiussecrets"];
-const IN_A_SECRET: &str =
+const USE_SECRET_HINT: &str =
     "put your rules into a Secret under the key pg_hba.conf, and name it in the annotation regent.dev/client-rules-secret";
 /// Distributions give `postgres` no password, so it needs its `peer` rule.
 const DEFAULT_RULES: &str = "host all all all md5\nlocal all postgres peer\nlocal all all md5";
-const HEAD: &str = "# Written by `regent adopt`: the old server's rules for clients. The same on all members.\n";
+const HEADER: &str = "# Written by `regent adopt`: the old server's rules for clients. The same on all members.\n";
 
-/// What becomes of `old`: rules that say more than that people have passwords.
-pub(super) fn take(
+/// Converts `old`, which is set if the old server's rules go beyond plain password authentication.
+pub(super) fn import(
     config: &Config,
     database: &Database,
     old: Option<&ClientRules>,
     is_pod: bool,
 ) -> (ClientAuthFiles, Vec<Finding>) {
-    let (mut doors, findings) = inherited(config, database, old, is_pod);
-    // A member lets no client in while a file that the settings name is missing.
+    let (mut auth, findings) = convert(config, database, old, is_pod);
+    // A member rejects all clients while a configured file is missing.
     let defaults =
-        [(&database.client_rules_file, &mut doors.rules, DEFAULT_RULES), (&database.client_maps_file, &mut doors.maps, "")];
+        [(&database.client_rules_file, &mut auth.rules, DEFAULT_RULES), (&database.client_maps_file, &mut auth.maps, "")];
     for (file, text, default) in defaults {
         if !is_pod && file.as_ref().is_some_and(|file| !file.exists()) {
-            text.get_or_insert_with(|| format!("{HEAD}{default}\n"));
+            text.get_or_insert_with(|| format!("{HEADER}{default}\n"));
         }
     }
-    (doors, findings)
+    (auth, findings)
 }
 
-fn inherited(config: &Config, database: &Database, old: Option<&ClientRules>, is_pod: bool) -> (ClientAuthFiles, Vec<Finding>) {
-    let (mut doors, mut findings) = (ClientAuthFiles::default(), Vec::new());
-    let Some(old) = old else { return (doors, findings) };
+fn convert(config: &Config, database: &Database, old: Option<&ClientRules>, is_pod: bool) -> (ClientAuthFiles, Vec<Finding>) {
+    let (mut auth, mut findings) = (ClientAuthFiles::default(), Vec::new());
+    let Some(old) = old else { return (auth, findings) };
     let Some(file) = &database.client_rules_file else {
         if database.client_rules.is_none() {
-            findings.push(Finding::refuse(
+            findings.push(Finding::blocker(
                 "no file is configured for the rules migrated from pg_hba.conf",
                 "add `client_rules_file: /etc/regent/client-rules.conf` to `database` in the configuration of all members; or \
                  `client_rules: host all all all md5`, which admits any client with a valid password",
             ));
         }
-        return (doors, findings);
+        return (auth, findings);
     };
-    if are_given(config, file, is_pod) {
-        findings.push(Finding::tell(format!("{} applies instead of the old server's pg_hba.conf", file.display()), ""));
-        return (doors, findings);
+    if are_user_supplied(config, file, is_pod) {
+        findings.push(Finding::warning(format!("{} applies instead of the old server's pg_hba.conf", file.display()), ""));
+        return (auth, findings);
     }
     if is_pod && SECRETS.iter().any(|secret| old.rules.contains(secret)) {
-        findings.push(Finding::refuse("pg_hba.conf contains passwords, which would be copied into a ConfigMap", IN_A_SECRET));
-        return (doors, findings);
+        findings
+            .push(Finding::blocker("pg_hba.conf contains passwords, which would be copied into a ConfigMap", USE_SECRET_HINT));
+        return (auth, findings);
     }
-    // Clients of pods come by a Service, and have the address that it leaves them.
+    // Clients reach pods through a Service, which determines their source address.
     match inherit(&old.rules, &if is_pod { Vec::new() } else { routers(config) }) {
         Ok(inherited) => {
-            doors.rules = Some(format!("{HEAD}{}", inherited.rules));
-            findings.extend(inherited.told.into_iter().map(|told| Finding::tell(format!("pg_hba.conf, {told}"), "")));
+            auth.rules = Some(format!("{HEADER}{}", inherited.rules));
+            findings.extend(inherited.told.into_iter().map(|note| Finding::warning(format!("pg_hba.conf, {note}"), "")));
         }
-        Err(wrong) => findings.push(Finding::refuse(
-            format!("unsupported rules in pg_hba.conf: {}", wrong.join("; ")),
+        Err(errors) => findings.push(Finding::blocker(
+            format!("unsupported rules in pg_hba.conf: {}", errors.join("; ")),
             if is_pod {
-                IN_A_SECRET
+                USE_SECRET_HINT
             } else {
                 "edit them so that each file is self-contained, or write `client_rules_file` yourself"
             },
@@ -89,38 +90,38 @@ fn inherited(config: &Config, database: &Database, old: Option<&ClientRules>, is
     match &database.client_maps_file {
         _ if !has_maps || database.client_maps.is_some() => {}
         Some(file) if file.exists() => {}
-        Some(_) => doors.maps = Some(format!("{HEAD}{}\n", old.maps.trim_end())),
-        None => findings.push(Finding::refuse(
+        Some(_) => auth.maps = Some(format!("{HEADER}{}\n", old.maps.trim_end())),
+        None => findings.push(Finding::blocker(
             "no file is configured for the maps migrated from pg_ident.conf",
             "add `client_maps_file: /etc/regent/client-maps.conf` to `database` in the configuration of all members",
         )),
     }
-    // After the old server's end nobody would get in.
-    if let Some(rules) = doors.rules.clone() {
-        let maps = if doors.maps.is_some() { old.maps.clone() } else { String::new() };
-        if let Err(why) = (ClientRules { rules, maps }).check() {
-            findings.push(Finding::refuse(
-                format!("members would reject the migrated rules: {why}"),
+    // Invalid rules would lock out all clients once the old server has stopped.
+    if let Some(rules) = auth.rules.clone() {
+        let maps = if auth.maps.is_some() { old.maps.clone() } else { String::new() };
+        if let Err(reason) = (ClientRules { rules, maps }).check() {
+            findings.push(Finding::blocker(
+                format!("members would reject the migrated rules: {reason}"),
                 "correct them on the old server",
             ));
         }
     }
-    (doors, findings)
+    (auth, findings)
 }
 
-/// Whether `file` holds people's own rules, so that the old server's do not count. In a pod it may come later, as it is a Secret's.
-pub(super) fn are_given(config: &Config, file: &Path, is_pod: bool) -> bool {
+/// Whether `file` has user-supplied rules that replace the old server's. In a pod it comes from a Secret, and may appear later.
+pub(super) fn are_user_supplied(config: &Config, file: &Path, is_pod: bool) -> bool {
     file.exists() || (is_pod && !file.starts_with(&config.directory))
 }
 
-/// Addresses of the members, whose routers clients come by.
+/// The members' addresses, which the server sees for routed clients.
 fn routers(config: &Config) -> Vec<String> {
     let own = config.own_info().database_address;
     let all = config.members.iter().map(|member| member.database.clone()).chain([own]).filter(|address| !address.is_empty());
     let mut found = BTreeSet::new();
     for address in all {
         match address.to_socket_addrs() {
-            Ok(resolved) => found.extend(resolved.map(|one| in_full(one.ip()))),
+            Ok(resolved) => found.extend(resolved.map(|one| host_cidr(one.ip()))),
             // The server looks names up itself.
             Err(_) => found.extend(address.rsplit_once(':').map(|(host, _)| host.to_owned())),
         }
@@ -128,18 +129,16 @@ fn routers(config: &Config) -> Vec<String> {
     found.into_iter().collect()
 }
 
-fn in_full(address: IpAddr) -> String {
+fn host_cidr(address: IpAddr) -> String {
     format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 })
 }
 
-// === impl ClientAuthFiles ===
-
 impl ClientAuthFiles {
-    /// May be repeated.
+    /// Idempotent.
     pub(super) fn write(&self, database: &Database) -> anyhow::Result<()> {
         for (file, text) in self.files(database) {
             write_private(file, text.as_bytes()).with_context(|| format!("cannot write {}", file.display()))?;
-            // It may hold the password of a directory: for those who read the agent's other files. In a pod all have one user.
+            // It may contain an LDAP password, so it gets the owner of the agent's other secrets. A pod has only one user.
             if rustix::process::geteuid().is_root() {
                 let owner = fs::metadata(&database.admin_password_file)?;
                 fs::chown(file, Some(owner.uid()), Some(owner.gid()))
@@ -160,67 +159,67 @@ impl ClientAuthFiles {
 mod tests {
     use super::*;
 
-    fn config(more: &str) -> Config {
+    fn config(extra: &str) -> Config {
         let text = format!(
             "{{cluster: c, engine: postgres, member: {{id: 1, name: m1}}, directory: /a, listen: {{host: 127.0.0.1, peer: 1, api: 2, read_write: 3}}, \
              members: [{{id: 1, name: m1, peer: '10.0.0.1:1', api: '10.0.0.1:2', database: '10.0.0.1:4'}}], tls: {{development: /t}}, \
-             supervisor: {{socket: /s}}, database: {{data_dir: /d, run_dir: /r, port: 4, admin_password_file: /a, replication_password_file: /b{more}}}}}"
+             supervisor: {{socket: /s}}, database: {{data_dir: /d, run_dir: /r, port: 4, admin_password_file: /a, replication_password_file: /b{extra}}}}}"
         );
         serde_saphyr::from_str(&text).unwrap()
     }
 
-    fn taken(more: &str, rules: &str, maps: &str) -> (ClientAuthFiles, Vec<Finding>) {
-        let config = config(more);
+    fn imported(extra: &str, rules: &str, maps: &str) -> (ClientAuthFiles, Vec<Finding>) {
+        let config = config(extra);
         let old = ClientRules { rules: rules.to_owned(), maps: maps.to_owned() };
-        take(&config, config.database.as_ref().unwrap(), Some(&old), false)
+        import(&config, config.database.as_ref().unwrap(), Some(&old), false)
     }
 
     #[test]
-    fn rules_come_along_into_the_files_that_the_settings_name() {
+    fn rules_are_imported_into_the_configured_files() {
         let files = ", client_rules_file: /nowhere/rules, client_maps_file: /nowhere/maps";
-        let (doors, findings) = taken(files, "host all all 10.1.0.0/16 md5\n", "x a b\n");
+        let (auth, findings) = imported(files, "host all all 10.1.0.0/16 md5\n", "x a b\n");
         assert!(findings.len() == 1 && findings[0].what.contains("applies to all routed clients"), "{findings:?}");
-        assert!(doors.rules.unwrap().ends_with("host all all 10.1.0.0/16 md5\nhost all all 10.0.0.1/32 md5\n"));
-        assert!(doors.maps.unwrap().ends_with("x a b\n"));
+        assert!(auth.rules.unwrap().ends_with("host all all 10.1.0.0/16 md5\nhost all all 10.0.0.1/32 md5\n"));
+        assert!(auth.maps.unwrap().ends_with("x a b\n"));
     }
 
     #[test]
-    fn what_no_member_would_take_is_refused_before_the_old_server_is_stopped() {
+    fn invalid_rules_block_adoption() {
         let files = ", client_rules_file: /nowhere/rules, client_maps_file: /nowhere/maps";
-        for (rules, maps, says) in [
+        for (rules, maps, expected) in [
             ("host all all all radius radiusservers=r.example radiussecrets=x\n", "", "use IP addresses"),
             ("host all all all cert map=x\n", "include other.conf\n", "pg_ident.conf: line 1"),
             ("host replication all all md5\n", "", "no rule"),
         ] {
-            let (_, findings) = taken(files, rules, maps);
-            assert!(findings.len() == 1 && findings[0].refuses && findings[0].what.contains(says), "{findings:?}");
+            let (_, findings) = imported(files, rules, maps);
+            assert!(findings.len() == 1 && findings[0].refuses && findings[0].what.contains(expected), "{findings:?}");
         }
     }
 
     #[test]
-    fn in_pods_they_come_along_unless_they_hold_passwords() {
+    fn pod_imports_rules_unless_they_contain_passwords() {
         let config = config(", client_rules_file: /a/client-rules.conf");
-        let take = |rules: &str| {
+        let run = |rules: &str| {
             let old = ClientRules { rules: rules.to_owned(), maps: String::new() };
-            take(&config, config.database.as_ref().unwrap(), Some(&old), true)
+            import(&config, config.database.as_ref().unwrap(), Some(&old), true)
         };
-        let (doors, findings) = take("host all all 10.1.0.0/16 md5\n");
-        assert!(doors.rules.unwrap().ends_with("\nhost all all 10.1.0.0/16 md5\n"), "no router's address: pods get new ones");
+        let (auth, findings) = run("host all all 10.1.0.0/16 md5\n");
+        assert!(auth.rules.unwrap().ends_with("\nhost all all 10.1.0.0/16 md5\n"), "no router's address: pods get new ones");
         assert!(findings.iter().all(|finding| !finding.refuses), "{findings:?}");
-        let (_, findings) = take("host all all all ldap ldapserver=l ldapbindpasswd=x\n");
+        let (_, findings) = run("host all all all ldap ldapserver=l ldapbindpasswd=x\n");
         assert!(findings[0].refuses && findings[0].remedy.contains("regent.dev/client-rules-secret"), "{findings:?}");
     }
 
     #[test]
-    fn without_a_file_they_are_refused_with_the_line_to_add() {
-        let refused = |more: &str, words: &str| {
-            let (doors, findings) = taken(more, "host all all all ldap ldapserver=l\n", "x a b\n");
-            assert!(doors == ClientAuthFiles::default() || doors.maps.is_none());
-            assert!(findings.len() == 1 && findings[0].refuses && findings[0].remedy.contains(words), "{findings:?}");
+    fn missing_file_setting_blocks_adoption_with_a_remedy() {
+        let refused = |extra: &str, expected: &str| {
+            let (auth, findings) = imported(extra, "host all all all ldap ldapserver=l\n", "x a b\n");
+            assert!(auth == ClientAuthFiles::default() || auth.maps.is_none());
+            assert!(findings.len() == 1 && findings[0].refuses && findings[0].remedy.contains(expected), "{findings:?}");
         };
         refused("", "client_rules_file:");
         refused(", client_rules_file: /nowhere/rules", "client_maps_file:");
-        let (_, findings) = taken(", client_rules: 'host all all all md5'", "host all all all ldap\n", "");
+        let (_, findings) = imported(", client_rules: 'host all all all md5'", "host all all all ldap\n", "");
         assert!(findings.is_empty());
     }
 }

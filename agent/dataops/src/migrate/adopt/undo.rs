@@ -21,11 +21,10 @@ use tokio::time::timeout;
 use super::AdoptArgs;
 use super::journal::{Journal, Step};
 
-/// An agent that runs takes a connection within this.
-const ANSWERS: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What Regent has put into a data directory, and the old server would trip over or nobody needs any more.
-const OURS: [&str; 9] = [
+/// Files that Regent adds to a data directory. They would disturb the old server, or are no longer needed.
+const REGENT_FILES: [&str; 9] = [
     ".regent-cluster",
     "regent-accounts.sql",
     "regent.conf",
@@ -38,31 +37,31 @@ const OURS: [&str; 9] = [
 ];
 
 pub(super) async fn run(args: &AdoptArgs, mut config: Config, me: MemberId, mut journal: Journal) -> anyhow::Result<()> {
-    nobody_runs(&config).await?;
+    check_agents_stopped(&config).await?;
     let record = RecordFile::new(&config.directory, &config.cluster, me.0).read().map_err(|message| anyhow!(message))?;
-    if let Some(why) = too_late(&record, args.only_primary) {
-        bail!("{why}");
+    if let Some(reason) = rollback_blocker(&record, args.only_primary) {
+        bail!("{reason}");
     }
     let has_served = record.appointed.is_some();
     if journal.step >= Step::Claiming {
-        // Undone again from here, should this be interrupted.
-        journal.reach(Step::Claiming, &config.directory)?;
-        config.take_server_settings().map_err(|message| anyhow!(message))?;
+        // An interrupted rollback resumes from this step.
+        journal.advance(Step::Claiming, &config.directory)?;
+        config.merge_settings_file().map_err(|message| anyhow!(message))?;
         println!("dropping Regent's accounts …");
-        if let Err(error) = give_back(&config, me, &journal).await {
-            // The old server would recover by its own old log, which lacks what clients were told since.
+        if let Err(error) = drop_accounts(&config, me, &journal).await {
+            // The old server would recover from its own old log, which lacks the writes acknowledged since.
             ensure!(!has_served, "the data stay where they are, in {}: {error:#}", journal.to.display());
             println!("Cannot drop Regent's accounts ({error:#}): drop everything named regent once the old server runs");
         }
         restore_files(&journal)?;
-        journal.reach(Step::Moved, &config.directory)?;
+        journal.advance(Step::Moved, &config.directory)?;
     }
-    if journal.step >= Step::Stopped && !journal.runs_again() {
+    if journal.step >= Step::Stopped && !journal.is_old_running() {
         super::move_data(&journal.to, &journal.from)?;
-        remove_beside(&journal.to)?;
+        remove_siblings(&journal.to)?;
     }
     if let Some(database) = config.database.as_ref().filter(|_| journal.step >= Step::Stopped) {
-        let rules = journal.doors.files(database).map(|(file, _)| file);
+        let rules = journal.client_auth.files(database).map(|(file, _)| file);
         for file in database.server_settings_file.as_deref().into_iter().chain(rules) {
             remove(file)?;
         }
@@ -72,7 +71,7 @@ pub(super) async fn run(args: &AdoptArgs, mut config: Config, me: MemberId, mut 
     println!("The data are back in {}, ready for the old server.", journal.from.display());
     match &journal.unit {
         Some(unit) => println!("Start it: systemctl enable --now {unit}"),
-        None if journal.runs_again() => {
+        None if journal.is_old_running() => {
             println!("It is still running. If the adoption had begun to stop it, wait for it to exit, then start it as usual.");
         }
         None => println!("Start the old server as usual."),
@@ -86,14 +85,14 @@ pub(super) async fn run(args: &AdoptArgs, mut config: Config, me: MemberId, mut 
     Ok(())
 }
 
-/// An agent that runs would start the server, or promote another one.
-async fn nobody_runs(config: &Config) -> anyhow::Result<()> {
+/// A running agent would start the server, or promote another one.
+async fn check_agents_stopped(config: &Config) -> anyhow::Result<()> {
     let own = config.own_info().api_address;
     let all = config.members.iter().map(|member| (member.name.clone(), member.api.clone()));
     for (name, address) in all.chain([(config.member.name.clone(), own)]).filter(|(_, address)| !address.is_empty()) {
-        let answers = matches!(timeout(ANSWERS, TcpStream::connect(&address)).await, Ok(Ok(_)));
+        let is_running = matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(&address)).await, Ok(Ok(_)));
         ensure!(
-            !answers,
+            !is_running,
             Reason::StillRunning.tag(format!(
                 "the agent of {name} is running ({address}): stop Regent on the other members first, on this one last"
             ))
@@ -102,8 +101,8 @@ async fn nobody_runs(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Why the data here may lack what clients were promised.
-fn too_late(record: &Record, only_primary: bool) -> Option<String> {
+/// Why the local data may lack acknowledged writes.
+fn rollback_blocker(record: &Record, only_primary: bool) -> Option<String> {
     let served = record.appointed.map(|(epoch, _)| epoch);
     if record.newest.0 == 0 && served.is_none() {
         return None;
@@ -121,20 +120,20 @@ fn too_late(record: &Record, only_primary: bool) -> Option<String> {
     })
 }
 
-async fn give_back(config: &Config, me: MemberId, journal: &Journal) -> anyhow::Result<()> {
+async fn drop_accounts(config: &Config, me: MemberId, journal: &Journal) -> anyhow::Result<()> {
     let server = TemporaryServer::open(config, me, &journal.to, "undo").await?.on_original_data();
     server.engine().give_back(server.host(), &journal.old).await?;
     Ok(server.close().await?)
 }
 
-/// The data directory's own files, as they were.
+/// Removes the files that Regent added, and restores those that it overwrote.
 fn restore_files(journal: &Journal) -> anyhow::Result<()> {
     let (data, owner) = (&journal.to, fs::metadata(&journal.to)?);
-    let copied = journal.old.files.iter().map(|file| fs::named_in(data, &file.path)).collect::<io::Result<Vec<_>>>()?;
-    for file in OURS.iter().map(|name| data.join(name)).chain(copied) {
+    let copied = journal.old.files.iter().map(|file| fs::resolve_untrusted(data, &file.path)).collect::<io::Result<Vec<_>>>()?;
+    for file in REGENT_FILES.iter().map(|name| data.join(name)).chain(copied) {
         remove(&file)?;
     }
-    for (name, text) in &journal.kept {
+    for (name, text) in &journal.saved_files {
         let path = data.join(name);
         match text {
             Some(text) if super::journal::read_setting_file(data, name).is_ok_and(|now| now == text.as_ref()) => {}
@@ -148,11 +147,11 @@ fn restore_files(journal: &Journal) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What the supervisor has made beside the data directory.
-fn remove_beside(data: &Path) -> anyhow::Result<()> {
-    let beside = |suffix: &str| PathBuf::from(format!("{}{suffix}", data.display()));
-    remove(&beside(".supervisor.lock"))?;
-    match fs::remove_dir_all(beside(".tmp")) {
+/// Removes what the supervisor created next to the data directory.
+fn remove_siblings(data: &Path) -> anyhow::Result<()> {
+    let sibling = |suffix: &str| PathBuf::from(format!("{}{suffix}", data.display()));
+    remove(&sibling(".supervisor.lock"))?;
+    match fs::remove_dir_all(sibling(".tmp")) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context("cannot remove the temporary directory"),
         _ => Ok(()),
     }
@@ -167,12 +166,13 @@ fn remove(path: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// The agent's directory is empty afterwards but for the journal, so that this member can begin anew. Where everything is, if there was any.
+/// Moves the agent's state, except the journal, into a subdirectory so that the member can start afresh. Returns it, unless
+/// nothing moved.
 fn set_aside(directory: &Path) -> anyhow::Result<Option<PathBuf>> {
-    let journal = |path: &Path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("adoption.json"));
+    let is_journal = |path: &Path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("adoption.json"));
     let is_old = |path: &Path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("undone-"));
     let entries: Vec<PathBuf> = fs::read_dir(directory)?.flatten().map(|entry| entry.path()).collect();
-    let mut moved = entries.iter().filter(|path| !journal(path) && !is_old(path)).peekable();
+    let mut moved = entries.iter().filter(|path| !is_journal(path) && !is_old(path)).peekable();
     if moved.peek().is_none() {
         return Ok(None);
     }
@@ -192,21 +192,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_a_way_back_until_somebody_else_was_primary() {
+    fn rollback_is_allowed_until_another_member_was_primary() {
         let record = |newest, served: Option<u64>| Record {
             newest: Epoch(newest),
             appointed: served.map(|epoch| (Epoch(epoch), Nonce(1))),
             ..Record::default()
         };
-        assert_eq!(too_late(&record(0, None), false), None, "the cluster never started");
-        assert!(too_late(&record(2, Some(1)), true).is_some_and(|why| why.contains("another member was primary")));
-        assert!(too_late(&record(1, None), true).is_some());
-        assert!(too_late(&record(1, Some(1)), false).is_some_and(|why| why.contains("--only-primary")));
-        assert_eq!(too_late(&record(1, Some(1)), true), None);
+        assert_eq!(rollback_blocker(&record(0, None), false), None, "the cluster never started");
+        assert!(rollback_blocker(&record(2, Some(1)), true).is_some_and(|reason| reason.contains("another member was primary")));
+        assert!(rollback_blocker(&record(1, None), true).is_some());
+        assert!(rollback_blocker(&record(1, Some(1)), false).is_some_and(|reason| reason.contains("--only-primary")));
+        assert_eq!(rollback_blocker(&record(1, Some(1)), true), None);
     }
 
     #[test]
-    fn what_the_agent_knew_is_set_aside_and_the_journal_stays() {
+    fn agent_state_is_set_aside_except_for_the_journal() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(set_aside(dir.path()).unwrap(), None);
         fs::create_dir(dir.path().join("raft")).unwrap();

@@ -1,115 +1,130 @@
 //! Searches the backup histories of a cluster for a way to the recovery target that avoids damaged objects.
 
 use anyhow::{bail, ensure};
-use regent_archive::{Answer, BaseId, Damage, Founding, Outline, Place, Span, Store, Whose, Wish, lives};
+use regent_archive::{
+    BackupHistory, BaseId, Damage, HistoryPlan, HistoryRecord, HistorySelector, Outline, RecoveryTarget, Repository, Span,
+    selection,
+};
 use regent_core::Reason;
 
 use crate::repository::forks;
 
-/// Of other histories so many are named.
-const NAMED: usize = 5;
+const MAX_LISTED: usize = 5;
 
-/// What the operator has asked for.
 pub(in crate::restore) struct Request {
-    pub(in crate::restore) wish: Wish,
+    pub(in crate::restore) target: RecoveryTarget,
     pub(in crate::restore) only_verified: bool,
     pub(in crate::restore) backup: Option<BaseId>,
     /// What earlier attempts could not download, by history.
     pub(in crate::restore) damaged: Vec<(String, Damage)>,
 }
 
-/// What one history has for a request.
-pub(super) struct Found {
-    pub(super) answer: Answer,
-    pub(super) place: Place,
-    /// Why the answer is not the one that an intact repository would give.
+/// The result of searching one history.
+pub(super) struct SearchResult {
+    pub(super) candidate: HistoryPlan,
+    pub(super) backups: BackupHistory,
+    /// How the result falls short of one from an intact repository.
     pub(super) shortfalls: Vec<String>,
-    /// Damage that does not concern the answer.
-    pub(super) elsewhere: Option<String>,
+    /// Damage that does not affect the result.
+    pub(super) other_damage: Option<String>,
 }
 
-/// The backups cannot give what was asked for.
+/// The recovery target cannot be reached from the backups.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub(in crate::restore) struct Unrestorable {
     message: String,
     /// The history at fault, if that is clear.
-    pub(in crate::restore) place: Option<Place>,
+    pub(in crate::restore) backups: Option<BackupHistory>,
 }
 
 impl Request {
-    pub(in crate::restore) fn of(wish: Wish) -> Self {
-        Self { wish, only_verified: false, backup: None, damaged: Vec::new() }
+    pub(in crate::restore) fn of(target: RecoveryTarget) -> Self {
+        Self { target, only_verified: false, backup: None, damaged: Vec::new() }
     }
 }
 
-pub(super) async fn search(store: &Store, cluster: &str, whose: &Whose, request: &Request) -> anyhow::Result<Found> {
-    let all = store.foundings(cluster).await?;
-    let why =
+pub(super) async fn search(
+    store: &Repository,
+    cluster: &str,
+    selector: &HistorySelector,
+    request: &Request,
+) -> anyhow::Result<SearchResult> {
+    let all = store.histories(cluster).await?;
+    let reason =
         format!("{} has no backups of a cluster '{cluster}': check the URL and the name (--from in a restore)", store.url());
-    ensure!(!all.is_empty(), Reason::NoBaseBackup.tag(why));
-    let (mut meant, mut others): (Vec<&Founding>, Vec<&Founding>) = all.iter().partition(|history| whose.may_be(&history.id));
-    if let (Whose::Founding(id), true) = (whose, meant.is_empty()) {
-        let why = format!("{} has no backup history '{id}' of a cluster '{cluster}'{}", store.url(), named(&others));
-        bail!(Reason::NoBaseBackup.tag(why));
+    ensure!(!all.is_empty(), Reason::NoBaseBackup.tag(reason));
+    let (mut selected, mut others): (Vec<&HistoryRecord>, Vec<&HistoryRecord>) =
+        all.iter().partition(|history| selector.matches(&history.id));
+    if let (HistorySelector::Founding(id), true) = (selector, selected.is_empty()) {
+        let reason = format!("{} has no backup history '{id}' of a cluster '{cluster}'{}", store.url(), list_others(&others));
+        bail!(Reason::NoBaseBackup.tag(reason));
     }
-    // Mostly the cluster's current history answers, and nothing else is read.
-    meant.sort_by_key(|history| !whose.is_first(&history.id));
+    // Usually the cluster's current history reaches the target, and no other is read.
+    selected.sort_by_key(|history| !selector.is_current(&history.id));
     let mut found = Vec::new();
-    for history in meant {
-        if matches!(whose, Whose::Founding(_)) || forks::kept(store, cluster, &history.id).await? == history.id {
-            found.push(ask_with_parents((store, cluster), history, &all, request).await?);
-            if whose.is_first(&history.id) && found.last().is_some_and(|found| found.answer.found.is_ok()) {
+    for history in selected {
+        if matches!(selector, HistorySelector::Founding(_)) || forks::surviving(store, cluster, &history.id).await? == history.id
+        {
+            found.push(search_with_parents((store, cluster), history, &all, request).await?);
+            if selector.is_current(&history.id) && found.last().is_some_and(|found| found.candidate.found.is_ok()) {
                 break;
             }
         } else {
             others.push(history);
         }
     }
-    choose(found, whose, request, &named(&others))
+    choose(found, selector, request, &list_others(&others))
 }
 
-fn choose(mut all: Vec<Found>, whose: &Whose, request: &Request, others: &str) -> anyhow::Result<Found> {
-    let newest = all.iter().map(|found| found.answer.last).max();
-    let is_meant = |Answer { founding, last, .. }: &Answer| match request.wish {
-        Wish::At(at) => founding.at <= at && Some(at) <= *last,
+fn choose(
+    mut all: Vec<SearchResult>,
+    selector: &HistorySelector,
+    request: &Request,
+    others: &str,
+) -> anyhow::Result<SearchResult> {
+    let newest = all.iter().map(|found| found.candidate.last).max();
+    let covers_target = |HistoryPlan { founding: record, last, .. }: &HistoryPlan| match request.target {
+        RecoveryTarget::At(at) => record.at <= at && Some(at) <= *last,
         _ => Some(*last) == newest,
     };
-    // It would have answered, but for damage: another history is not taken in its place.
-    let is_damaged = |found: &Found| found.answer.found.is_err() && !found.shortfalls.is_empty() && is_meant(&found.answer);
+    // If only damage keeps the right history from reaching the target, no other history is substituted.
+    let is_damaged =
+        |found: &SearchResult| found.candidate.found.is_err() && !found.shortfalls.is_empty() && covers_target(&found.candidate);
     if let Some(damaged) = all.iter().position(is_damaged).filter(|_| request.backup.is_none()) {
         all = vec![all.swap_remove(damaged)];
     }
-    match lives::choose(all.iter().map(|found| found.answer.clone()).collect(), whose, &request.wish) {
+    match selection::choose(all.iter().map(|found| found.candidate.clone()).collect(), selector, &request.target) {
         Ok(chosen) => {
-            all.retain(|found| found.answer.founding == chosen.founding);
+            all.retain(|found| found.candidate.founding == chosen.founding);
             Ok(all.swap_remove(0))
         }
         Err(refusal) => {
             let refusal = refusal.to_string();
             let causes = all.iter().flat_map(|found| &found.shortfalls).filter(|cause| !refusal.contains(*cause));
             let message = causes.fold(refusal.clone(), |message, cause| format!("{message}; {cause}")) + others;
-            Err(Unrestorable { message, place: all.pop().filter(|_| all.is_empty()).map(|found| found.place) }.into())
+            Err(Unrestorable { message, backups: all.pop().filter(|_| all.is_empty()).map(|found| found.backups) }.into())
         }
     }
 }
 
-/// A fork has its past in the history that it left.
-async fn ask_with_parents(
-    (store, cluster): (&Store, &str),
-    history: &Founding,
-    all: &[Founding],
+/// Falls back to a fork's parent histories, which hold its past.
+async fn search_with_parents(
+    (store, cluster): (&Repository, &str),
+    history: &HistoryRecord,
+    all: &[HistoryRecord],
     request: &Request,
-) -> anyhow::Result<Found> {
-    let mut own = ask(Place::open(store, cluster, &history.id), history, request).await?;
-    let mut child = own.place.clone();
+) -> anyhow::Result<SearchResult> {
+    let mut own = search_history(BackupHistory::open(store, cluster, &history.id), history, request).await?;
+    let mut child = own.backups.clone();
     for _ in all {
-        let Err(refusal) = &mut own.answer.found else { break };
+        let Err(refusal) = &mut own.candidate.found else { break };
         let Some(fork) = child.fork().await? else { break };
-        let Some(parent) = all.iter().find(|parent| parent.id == fork.of) else { break };
-        let mut found = ask(Place::open(store, cluster, &parent.id).before(&fork), parent, request).await?;
-        match &found.answer.found {
-            Ok(_) if request.wish != Wish::Latest => return Ok(found),
+        let Some(parent) = all.iter().find(|parent| parent.id == fork.parent) else { break };
+        let mut found =
+            search_history(BackupHistory::open(store, cluster, &parent.id).before_fork(&fork), parent, request).await?;
+        match &found.candidate.found {
+            Ok(_) if request.target != RecoveryTarget::Latest => return Ok(found),
             Ok(_) if !own.shortfalls.is_empty() => break,
             Ok(_) => {
                 found.shortfalls.push(format!("recovery ends at the fork: {} has no base backup yet", history.id));
@@ -120,61 +135,61 @@ async fn ask_with_parents(
             }
         }
         own.shortfalls.append(&mut found.shortfalls);
-        child = found.place;
+        child = found.backups;
     }
     Ok(own)
 }
 
-async fn ask(place: Place, history: &Founding, request: &Request) -> anyhow::Result<Found> {
-    request.damaged.iter().filter(|(id, _)| *id == history.id).for_each(|(_, damage)| place.avoid(damage));
-    let (mut outline, scrub) = tokio::try_join!(place.outline(), place.last_scrub())?;
+async fn search_history(backups: BackupHistory, history: &HistoryRecord, request: &Request) -> anyhow::Result<SearchResult> {
+    request.damaged.iter().filter(|(id, _)| *id == history.id).for_each(|(_, damage)| backups.avoid(damage));
+    let (mut outline, scrub) = tokio::try_join!(backups.outline(), backups.last_scrub())?;
     let (all, mut shortfalls) = (outline.bases().to_vec(), Vec::new());
     for base in all.iter().filter(|base| request.backup.as_ref().is_some_and(|id| *id != base.id)) {
         outline.skip(base.id.clone(), "another backup was selected");
     }
-    while let Ok(id) = Box::pin(outline.check(&request.wish, &scrub.damage)).await?
+    while let Ok(id) = Box::pin(outline.check(&request.target, &scrub.damage)).await?
         && request.only_verified
         && all.iter().any(|base| base.id == id && base.verified.is_none())
     {
         shortfalls.push(format!("the backup {id} is not verified, and is skipped"));
         outline.skip(id, "it is not verified");
     }
-    let mut answer = Box::pin(outline.answer(history.clone(), &request.wish)).await?;
-    if let (Some(id), Err(refusal)) = (&request.backup, &mut answer.found) {
+    let mut candidate = Box::pin(outline.plan_restore(history.clone(), &request.target)).await?;
+    if let (Some(id), Err(refusal)) = (&request.backup, &mut candidate.found) {
         refusal.why = match outline.unusable().find(|(unusable, _)| *unusable == id) {
-            Some((_, why)) => Reason::BackupDamaged.tag(format!("the backup {id} cannot be restored: {why}")),
+            Some((_, reason)) => Reason::BackupDamaged.tag(format!("the backup {id} cannot be restored: {reason}")),
             None if all.iter().any(|base| base.id == *id) => format!("starting from {id}: {}", refusal.why),
             None => Reason::NoBaseBackup.tag(format!("there is no readable backup {id}: see `regent repository histories`")),
         };
     }
-    let elsewhere = explain(&outline, &answer, request, &mut shortfalls);
-    Ok(Found { answer, place, shortfalls, elsewhere })
+    let other_damage = explain(&outline, &candidate, request, &mut shortfalls);
+    Ok(SearchResult { candidate, backups, shortfalls, other_damage })
 }
 
-/// Adds what stood in the way of the answer, and returns the other damage.
-fn explain(outline: &Outline, answer: &Answer, request: &Request, shortfalls: &mut Vec<String>) -> Option<String> {
+/// Adds the damage and gaps that affected the result to `shortfalls`, and returns the other damage.
+fn explain(outline: &Outline, candidate: &HistoryPlan, request: &Request, shortfalls: &mut Vec<String>) -> Option<String> {
     let listed = |damage: Vec<&Damage>| (!damage.is_empty()).then(|| Damage::list(damage));
-    let Ok((_, base)) = &answer.found else {
-        shortfalls.extend(listed(outline.losses().rev().collect()));
+    let Ok((_, base)) = &candidate.found else {
+        shortfalls.extend(listed(outline.harmful_damage().rev().collect()));
         return None;
     };
-    let would_fit = |id: BaseId| id > base.id && !matches!(request.wish, Wish::At(at) if id.time() > Some(at));
+    let would_fit = |id: BaseId| id > base.id && !matches!(request.target, RecoveryTarget::At(at) if id.time() > Some(at));
     let (newer, other) =
-        outline.losses().rev().partition(|damage| request.backup.is_none() && damage.base().is_some_and(would_fit));
+        outline.harmful_damage().rev().partition(|damage| request.backup.is_none() && damage.base().is_some_and(would_fit));
     shortfalls.extend(listed(newer).map(|damage| format!("falling back to the older backup {}: {damage}", base.id)));
-    let lost = outline.out_of_reach().filter(|_| request.wish == Wish::Latest);
+    let lost = outline.unrestorable_tail().filter(|_| request.target == RecoveryTarget::Latest);
     shortfalls.extend(lost.map(|Span { from, to }| {
         format!("recovery ends at {from}: the archive from then to {to} follows a gap, and needs a base backup after the gap")
     }));
     listed(other).map(|damage| format!("this restore does not need the unreadable {damage}"))
 }
 
-/// Histories that are not meant, the newest first, for whoever means one of them.
-fn named(others: &[&Founding]) -> String {
+/// A message suffix that lists the unselected histories, newest first.
+fn list_others(others: &[&HistoryRecord]) -> String {
     if others.is_empty() {
         return String::new();
     }
-    let names = others.iter().rev().take(NAMED).map(|founding| format!("{} (since {})", founding.id, founding.at));
+    let names = others.iter().rev().take(MAX_LISTED).map(|record| format!("{} (since {})", record.id, record.at));
     format!(
         "; other backup histories have this name, select one with --backup-history (--founding): {}",
         names.collect::<Vec<_>>().join(", ")

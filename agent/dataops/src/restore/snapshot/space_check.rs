@@ -6,16 +6,13 @@ use anyhow::{Context as _, ensure};
 use regent_core::Reason;
 use regent_node::disk_reserve;
 
-/// Beside the log: what a replay writes itself, bytes.
-const SPARE: u64 = 256 << 20;
+/// Bytes that the replay itself writes.
+const HEADROOM: u64 = 256 << 20;
 
-/// Refuses a log of so many bytes for which the volume of `data` has no room.
-///
-/// # Errors
-/// How much is free, how much is needed, and the remedy.
-pub(super) fn see(data: &Path, log: u64) -> anyhow::Result<()> {
+/// Fails unless the volume of `data` has space for `log_bytes`.
+pub(super) fn check(data: &Path, log_bytes: u64) -> anyhow::Result<()> {
     let free = disk_reserve::free(data).with_context(|| format!("cannot measure {}", data.display()))?;
-    let needed = log.saturating_add(SPARE);
+    let needed = log_bytes.saturating_add(HEADROOM);
     ensure!(
         free >= needed,
         Reason::NotEnoughSpace.tag(format!(
@@ -33,8 +30,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_that_does_not_fit_is_refused_with_the_remedy() {
+    fn oversized_log_is_rejected_with_a_remedy() {
         let dir = tempfile::tempdir().expect("a directory");
-        assert!(see(dir.path(), u64::MAX).expect_err("too much").to_string().contains("raise `storage`"));
+        assert!(check(dir.path(), u64::MAX).expect_err("too much").to_string().contains("raise `storage`"));
     }
 }

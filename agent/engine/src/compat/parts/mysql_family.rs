@@ -11,12 +11,12 @@ use super::{Parts, job};
 use crate::bootstrap::option_file;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::partial_restore::{account, admin};
+use crate::mysql_family::partial_restore::{admin_target, quote_grantee};
 use crate::mysql_family::session::{Call, Session, identifier, literal};
-use crate::partial_restore::{Part, missing, taken};
+use crate::partial_restore::{Part, already_exists, not_found};
 
-/// Reads a copy into MariaDB: `read_only` does not bind the agent's own account, and a demotion does not end its sessions.
-const READER: &str = "restore_part";
+/// The account that loads a dump into MariaDB. The agent's own bypasses `read_only`, and its sessions survive a demotion.
+const LOADER: &str = "restore_part";
 
 macro_rules! impl_parts {
     ($engine:ident) => {
@@ -24,33 +24,38 @@ macro_rules! impl_parts {
         impl Parts for crate::$engine {
             async fn take_out(&self, part: &Part, into: &str, to: &Path, deadline: Duration) -> Result<Job, EngineError> {
                 let call = Call::new("extract it from the backup", deadline);
-                let mut session = admin(EngineKind::$engine, &self.config).silent().connect(&call).await?;
+                let mut session = admin_target(EngineKind::$engine, &self.config).unlogged().connect(&call).await?;
                 Dialect { kind: EngineKind::$engine }.take_out(&mut session, &call, &self.config, (part, into, to)).await
             }
 
             async fn put_in(&self, part: &Part, into: &str, from: &Path, deadline: Duration) -> Result<Job, EngineError> {
                 let call = Call::new("load it into the cluster", deadline);
-                let mut session = admin(EngineKind::$engine, &self.config).connect(&call).await?;
+                let mut session = admin_target(EngineKind::$engine, &self.config).connect(&call).await?;
                 Dialect { kind: EngineKind::$engine }.put_in(&mut session, &call, &self.config, (part, into, from)).await
             }
 
             async fn begin(&self, part: &Part, into: &str, deadline: Duration) -> Result<(), EngineError> {
                 let call = Call::new("create the restore target", deadline);
                 Dialect { kind: EngineKind::$engine }
-                    .begin(&mut admin(EngineKind::$engine, &self.config).connect(&call).await?, &call, &self.config, (part, into))
+                    .begin(
+                        &mut admin_target(EngineKind::$engine, &self.config).connect(&call).await?,
+                        &call,
+                        &self.config,
+                        (part, into),
+                    )
                     .await
             }
 
             async fn size(&self, part: &Part, deadline: Duration) -> Result<u64, EngineError> {
                 let call = Call::new("measure it", deadline);
                 Dialect { kind: EngineKind::$engine }
-                    .size(&mut admin(EngineKind::$engine, &self.config).connect(&call).await?, &call, part)
+                    .size(&mut admin_target(EngineKind::$engine, &self.config).connect(&call).await?, &call, part)
                     .await
             }
 
             async fn settle(&self, part: &Part, into: &str, is_good: bool, deadline: Duration) -> Result<(), EngineError> {
                 let call = Call::new("finalize the restored objects", deadline);
-                let mut session = admin(EngineKind::$engine, &self.config).connect(&call).await?;
+                let mut session = admin_target(EngineKind::$engine, &self.config).connect(&call).await?;
                 Dialect { kind: EngineKind::$engine }.settle(&mut session, &call, (part, into), is_good).await
             }
         }
@@ -72,11 +77,11 @@ impl Dialect {
         }
     }
 
-    /// How a tool gets in, by the socket in the run directory.
-    fn secret(&self, config: &Config, name: &str) -> FileContent {
+    /// The option file with which a tool logs in over the socket in the run directory.
+    fn login_file(&self, config: &Config, name: &str) -> FileContent {
         let socket = config.run_dir.join(self.tools().2).display().to_string();
-        let plain = if self.kind == EngineKind::Mariadb { "skip-ssl\n" } else { "" };
-        let text = option_file(config, "client", &socket) + "default-character-set=utf8mb4\n" + plain;
+        let no_tls = if self.kind == EngineKind::Mariadb { "skip-ssl\n" } else { "" };
+        let text = option_file(config, "client", &socket) + "default-character-set=utf8mb4\n" + no_tls;
         FileContent { path: config.run_dir.join(name), text }
     }
 
@@ -87,18 +92,18 @@ impl Dialect {
         config: &Config,
         (part, into, to): (&Part, &str, &Path),
     ) -> Result<Job, EngineError> {
-        let there = match &part.table {
+        let existing = match &part.table {
             Some(_) => format!(
                 "SELECT TABLE_NAME AS name FROM information_schema.TABLES WHERE TABLE_SCHEMA = {}",
                 literal(&part.database)
             ),
             None => "SELECT SCHEMA_NAME AS name FROM information_schema.SCHEMATA".to_owned(),
         };
-        let there: Vec<String> = sql.rows(call, &there).await?.iter().map(|row| row.text("name").to_owned()).collect();
-        if !there.contains(part.table.as_ref().unwrap_or(&part.database)) {
-            return Err(missing(call.doing, part, &there));
+        let existing: Vec<String> = sql.rows(call, &existing).await?.iter().map(|row| row.text("name").to_owned()).collect();
+        if !existing.contains(part.table.as_ref().unwrap_or(&part.database)) {
+            return Err(not_found(call.action, part, &existing));
         }
-        let secret = self.secret(config, "part-out.cnf");
+        let secret = self.login_file(config, "part-out.cnf");
         let mut args = vec![format!("--defaults-file={}", secret.path.display())];
         args.extend(
             ["--single-transaction", "--quick", "--hex-blob", "--no-tablespaces", "--skip-add-locks", "--routines"]
@@ -108,18 +113,18 @@ impl Dialect {
             args.push("--set-gtid-purged=OFF".to_owned());
         }
         if part.table.is_some() {
-            // Somebody may have made one meanwhile.
+            // A user may have created a table of that name in the meantime.
             args.push("--skip-add-drop-table".to_owned());
         }
         match &part.table {
-            // All of it where it was: with its events.
+            // A whole database that is restored in place keeps its events.
             None if into == part.database => args.push("--events".to_owned()),
             None => {}
             Some(_) if into == part.database => args.retain(|arg| arg != "--routines"),
             Some(table) => {
                 args.retain(|arg| arg != "--routines");
                 args.push("--skip-triggers".to_owned());
-                self.unbind(sql, call, &part.database, table).await?;
+                self.drop_foreign_keys(sql, call, &part.database, table).await?;
             }
         }
         args.push(part.database.clone());
@@ -127,8 +132,8 @@ impl Dialect {
         Ok(job(self.tools().0, args, Vec::new(), secret, (None, Some(to))))
     }
 
-    /// Without its foreign keys: in another database they lead nowhere.
-    async fn unbind(&self, sql: &mut Session, call: &Call, database: &str, table: &str) -> Result<(), EngineError> {
+    /// In another database, the table's foreign keys would reference missing tables.
+    async fn drop_foreign_keys(&self, sql: &mut Session, call: &Call, database: &str, table: &str) -> Result<(), EngineError> {
         let keys = format!(
             "SELECT CONSTRAINT_NAME AS name FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE CONSTRAINT_SCHEMA = {} AND TABLE_NAME = {}",
             literal(database),
@@ -150,25 +155,25 @@ impl Dialect {
         config: &Config,
         (part, into, from): (&Part, &str, &Path),
     ) -> Result<Job, EngineError> {
-        let (name, is_home) = (literal(into), into == part.database);
-        let there =
+        let (name, is_in_place) = (literal(into), into == part.database);
+        let existing =
             sql.row(call, &format!("SELECT 1 AS there FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = {name}")).await?;
         match &part.table {
-            Some(table) if is_home => {
-                let found = format!(
+            Some(table) if is_in_place => {
+                let query = format!(
                     "SELECT 1 AS there FROM information_schema.TABLES WHERE TABLE_SCHEMA = {name} AND TABLE_NAME = {}",
                     literal(table)
                 );
-                if sql.row(call, &found).await?.is_some() {
-                    return Err(taken(call.doing, &format!("a table {part}")));
+                if sql.row(call, &query).await?.is_some() {
+                    return Err(already_exists(call.action, &format!("a table {part}")));
                 }
             }
-            _ if there.is_some() => return Err(taken(call.doing, &format!("a database {into}"))),
+            _ if existing.is_some() => return Err(already_exists(call.action, &format!("a database {into}"))),
             _ => {}
         }
-        let mut secret = self.secret(config, "part-in.cnf");
+        let mut secret = self.login_file(config, "part-in.cnf");
         if self.kind == EngineKind::Mariadb {
-            secret.text = secret.text.replacen("user=regent\n", &format!("user={READER}\n"), 1);
+            secret.text = secret.text.replacen("user=regent\n", &format!("user={LOADER}\n"), 1);
         }
         let args =
             vec![format!("--defaults-file={}", secret.path.display()), "--binary-mode".to_owned(), format!("--database={into}")];
@@ -182,24 +187,24 @@ impl Dialect {
         config: &Config,
         (part, into): (&Part, &str),
     ) -> Result<(), EngineError> {
-        self.see_writable(sql, call).await?;
-        // One that somebody has made meanwhile is not ours.
+        self.require_writable(sql, call).await?;
+        // Fails if a user has created the target database in the meantime.
         let verb =
             if part.table.is_some() && into == part.database { "CREATE DATABASE IF NOT EXISTS" } else { "CREATE DATABASE" };
         sql.run(call, &format!("{verb} {}", identifier(into))).await?;
         if self.kind == EngineKind::Mariadb {
-            let (password, place) = (literal(config.admin_password.reveal()), identifier(&into.replace('_', "\\_")));
+            let (password, pattern) = (literal(config.admin_password.reveal()), identifier(&into.replace('_', "\\_")));
             let account = format!(
-                "CREATE OR REPLACE USER {READER}@localhost IDENTIFIED BY {password}; GRANT ALL ON {place}.* TO {READER}@localhost; \
-                 GRANT SET USER ON *.* TO {READER}@localhost"
+                "CREATE OR REPLACE USER {LOADER}@localhost IDENTIFIED BY {password}; GRANT ALL ON {pattern}.* TO {LOADER}@localhost; \
+                 GRANT SET USER ON *.* TO {LOADER}@localhost"
             );
             sql.run(call, &account).await?;
         }
         Ok(())
     }
 
-    /// The agent's account could write to a primary that was replaced: what it writes there would part that from the next one.
-    async fn see_writable(&self, sql: &mut Session, call: &Call) -> Result<(), EngineError> {
+    /// The agent's account can write to a demoted primary, which would then diverge from the new one.
+    async fn require_writable(&self, sql: &mut Session, call: &Call) -> Result<(), EngineError> {
         if !sql.is_writable(call).await? {
             return Err(call.error(Fault::ReadOnly, "this server is no longer the primary"));
         }
@@ -221,37 +226,37 @@ impl Dialect {
         sql: &mut Session,
         call: &Call,
         (part, into): (&Part, &str),
-        is_good: bool,
+        succeeded: bool,
     ) -> Result<(), EngineError> {
-        self.see_writable(sql, call).await?;
-        let is_home = into == part.database;
+        self.require_writable(sql, call).await?;
+        let is_in_place = into == part.database;
         if self.kind == EngineKind::Mariadb {
-            sql.run(call, &format!("DROP USER IF EXISTS {READER}@localhost")).await?;
+            sql.run(call, &format!("DROP USER IF EXISTS {LOADER}@localhost")).await?;
         }
-        match (&part.table, is_good) {
-            (_, true) if is_home => Ok(()),
-            (_, true) => self.let_people_in(sql, call, &part.database, into).await,
-            (Some(table), false) if is_home => {
+        match (&part.table, succeeded) {
+            (_, true) if is_in_place => Ok(()),
+            (_, true) => self.copy_grants(sql, call, &part.database, into).await,
+            (Some(table), false) if is_in_place => {
                 Ok(sql.run(call, &format!("DROP TABLE IF EXISTS {}.{}", identifier(into), identifier(table))).await?)
             }
             (_, false) => Ok(sql.run(call, &format!("DROP DATABASE IF EXISTS {}", identifier(into))).await?),
         }
     }
 
-    /// Whoever has rights on the whole original has them on the copy.
-    async fn let_people_in(&self, sql: &mut Session, call: &Call, from: &str, to: &str) -> Result<(), EngineError> {
-        // As the server writes names in which `_` stands for itself.
+    /// Grants the original's database-level privileges on the copy.
+    async fn copy_grants(&self, sql: &mut Session, call: &Call, from: &str, to: &str) -> Result<(), EngineError> {
+        // Grants escape `_` where it is not a wildcard.
         let escaped = from.replace('_', "\\_");
-        let rights = format!(
+        let query = format!(
             "SELECT GRANTEE AS who, GROUP_CONCAT(PRIVILEGE_TYPE SEPARATOR ', ') AS what FROM information_schema.SCHEMA_PRIVILEGES \
              WHERE TABLE_SCHEMA IN ({}, {}) GROUP BY GRANTEE",
             literal(from),
             literal(&escaped)
         );
-        let place = identifier(&to.replace('_', "\\_"));
-        for row in sql.rows(call, &rights).await? {
-            let Some(who) = account(row.text("who")) else { continue };
-            sql.run(call, &format!("GRANT {} ON {place}.* TO {who}", row.text("what"))).await?;
+        let pattern = identifier(&to.replace('_', "\\_"));
+        for row in sql.rows(call, &query).await? {
+            let Some(grantee) = quote_grantee(row.text("who")) else { continue };
+            sql.run(call, &format!("GRANT {} ON {pattern}.* TO {grantee}", row.text("what"))).await?;
         }
         Ok(())
     }

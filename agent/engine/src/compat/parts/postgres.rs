@@ -8,9 +8,9 @@ use regent_supervisor::protocol::{Job, Tool};
 
 use super::{Parts, job};
 use crate::error::EngineError;
-use crate::partial_restore::{Part, missing, taken};
+use crate::partial_restore::{Part, already_exists, not_found};
 use crate::postgres::Postgres;
-use crate::postgres::partial_restore::way;
+use crate::postgres::partial_restore::tool_login;
 use crate::postgres::session::{Call, identifier, literal};
 use crate::traits::*;
 use crate::types::SyncRule;
@@ -23,24 +23,24 @@ impl Parts for Postgres {
         let mut args = ["--no-password", "--no-publications", "--no-subscriptions"].map(str::to_owned).to_vec();
         let databases = self.names("SELECT datname::text AS name FROM pg_database WHERE datallowconn", None, call).await?;
         if !databases.contains(&part.database) {
-            return Err(missing(call.doing, &Part { table: None, schema: String::new(), ..part.clone() }, &databases));
+            return Err(not_found(call.action, &Part { table: None, schema: String::new(), ..part.clone() }, &databases));
         }
         let database = match &part.table {
             None => {
                 args.push("--create".to_owned());
                 if into != part.database {
                     let rename = format!("ALTER DATABASE {} RENAME TO {}", identifier(&part.database), identifier(into));
-                    // Nobody may be in it.
+                    // A database cannot be renamed while it has sessions.
                     self.control.target().clone().in_database("template1").connect(call).await?.run(&rename).await?;
                 }
                 into
             }
             Some(table) => {
-                args.extend(self.name_table(part, table, into, call).await?);
+                args.extend(self.isolate_table(part, table, into, call).await?);
                 &part.database
             }
         };
-        let (env, secret) = way(&self.config, "part-out.pgpass", database);
+        let (env, secret) = tool_login(&self.config, "part-out.pgpass", database);
         Ok(job(Tool::PgDump, args, env, secret, (None, Some(to))))
     }
 
@@ -51,28 +51,31 @@ impl Parts for Postgres {
             .to_vec();
         let databases = self.names("SELECT datname::text AS name FROM pg_database", None, call).await?;
         let database = match &part.table {
-            None if databases.iter().any(|name| name == into) => return Err(taken(call.doing, &format!("a database {into}"))),
+            None if databases.iter().any(|name| name == into) => {
+                return Err(already_exists(call.action, &format!("a database {into}")));
+            }
             None => "postgres",
             Some(table) => {
                 if !databases.contains(&part.database) {
-                    let why = format!("there is no database {} here: restore the whole database with --only {0}", part.database);
-                    return Err(call.error(crate::Fault::Refused, why));
+                    let reason =
+                        format!("there is no database {} here: restore the whole database with --only {0}", part.database);
+                    return Err(call.error(crate::Fault::Refused, reason));
                 }
-                let (found, what) = if into == part.schema {
+                let (query, object) = if into == part.schema {
                     let name = literal(&format!("{}.{}", identifier(into), identifier(table)));
                     (format!("SELECT 'there' AS name WHERE to_regclass({name}) IS NOT NULL"), format!("a table {part}"))
                 } else {
                     let name = literal(into);
                     (format!("SELECT nspname::text AS name FROM pg_namespace WHERE nspname = {name}"), format!("a schema {into}"))
                 };
-                if !self.names(&found, Some(&part.database), call).await?.is_empty() {
-                    return Err(taken(call.doing, &what));
+                if !self.names(&query, Some(&part.database), call).await?.is_empty() {
+                    return Err(already_exists(call.action, &object));
                 }
                 args.push("--single-transaction".to_owned());
                 &part.database
             }
         };
-        let (env, secret) = way(&self.config, "part-in.pgpass", database);
+        let (env, secret) = tool_login(&self.config, "part-in.pgpass", database);
         Ok(job(Tool::Psql, args, env, secret, (Some(from), None)))
     }
 
@@ -92,9 +95,9 @@ impl Parts for Postgres {
         Ok(self.names(&size, database, call).await?.first().and_then(|size| size.parse().ok()).unwrap_or(0))
     }
 
-    /// Rights come with the dump, and a table comes in one transaction.
-    async fn settle(&self, part: &Part, into: &str, is_good: bool, deadline: Duration) -> Result<(), EngineError> {
-        if is_good || part.table.is_some() {
+    /// The dump includes the privileges. A table loads in one transaction, so it needs no cleanup.
+    async fn settle(&self, part: &Part, into: &str, succeeded: bool, deadline: Duration) -> Result<(), EngineError> {
+        if succeeded || part.table.is_some() {
             return Ok(());
         }
         let call = Call::new("remove the incomplete restore", deadline);
@@ -111,39 +114,39 @@ impl Postgres {
         Ok(rows.iter().map(|row| row.text("name").to_owned()).collect())
     }
 
-    /// Moves a table with its indexes, sequences and partitions to a schema of its own, and cuts what binds it to others. What of the
-    /// database is to be dumped is returned.
-    async fn name_table(&self, part: &Part, table: &str, into: &str, call: Call) -> Result<Vec<String>, EngineError> {
+    /// Moves a table with its indexes, sequences and partitions to its own schema, and drops its foreign keys and triggers.
+    /// Returns the `pg_dump` arguments that select it.
+    async fn isolate_table(&self, part: &Part, table: &str, into: &str, call: Call) -> Result<Vec<String>, EngineError> {
         let name = format!("{}.{}", identifier(&part.schema), identifier(table));
         let tables = format!(
             "SELECT relname::text AS name FROM pg_class WHERE relnamespace = to_regnamespace({}) AND relkind IN ('r', 'p') ORDER BY 1",
             literal(&identifier(&part.schema))
         );
-        let there = self.names(&tables, Some(&part.database), call).await?;
-        if !there.iter().any(|other| other == table) {
-            return Err(missing(call.doing, part, &there));
+        let existing = self.names(&tables, Some(&part.database), call).await?;
+        if !existing.iter().any(|other| other == table) {
+            return Err(not_found(call.action, part, &existing));
         }
-        let (whole, schema) = (literal(&name), identifier(into));
-        let all = format!("(SELECT {whole}::regclass AS relid UNION SELECT relid FROM pg_partition_tree({whole}))");
+        let (parent, schema) = (literal(&name), identifier(into));
+        let tree = format!("(SELECT {parent}::regclass AS relid UNION SELECT relid FROM pg_partition_tree({parent}))");
         if into == part.schema {
             // The whole table, and each of its partitions.
             let tables = format!(
                 "SELECT format('--table=%I.%I', n.nspname, c.relname) AS name FROM pg_class c \
-                 JOIN pg_namespace n ON n.oid = c.relnamespace JOIN {all} t ON t.relid = c.oid"
+                 JOIN pg_namespace n ON n.oid = c.relnamespace JOIN {tree} t ON t.relid = c.oid"
             );
             return self.names(&tables, Some(&part.database), call).await;
         }
-        // Each line is a statement.
+        // Each result row is a statement.
         let steps = format!(
             "SELECT name FROM (SELECT 1 AS step, format('ALTER TABLE %s DROP CONSTRAINT %I', c.conrelid::regclass, c.conname) AS name FROM pg_constraint c \
-             JOIN {all} t ON t.relid = c.conrelid WHERE c.contype = 'f' AND c.conparentid = 0 \
+             JOIN {tree} t ON t.relid = c.conrelid WHERE c.contype = 'f' AND c.conparentid = 0 \
              UNION ALL SELECT 2, format('DROP TRIGGER %I ON %s', g.tgname, g.tgrelid::regclass) FROM pg_trigger g \
-             JOIN {all} t ON t.relid = g.tgrelid WHERE NOT g.tgisinternal AND g.tgparentid = 0 \
-             UNION ALL SELECT 3, format('ALTER TABLE %s SET SCHEMA {}', relid) FROM {all} t) steps ORDER BY step",
+             JOIN {tree} t ON t.relid = g.tgrelid WHERE NOT g.tgisinternal AND g.tgparentid = 0 \
+             UNION ALL SELECT 3, format('ALTER TABLE %s SET SCHEMA {}', relid) FROM {tree} t) steps ORDER BY step",
             schema.replace('%', "%%").replace('\'', "''")
         );
         let steps = self.names(&steps, Some(&part.database), call).await?;
-        let owner = format!("SELECT relowner::regrole::text AS name FROM pg_class WHERE oid = {whole}::regclass");
+        let owner = format!("SELECT relowner::regrole::text AS name FROM pg_class WHERE oid = {parent}::regclass");
         let owner = self.names(&owner, Some(&part.database), call).await?.pop().unwrap_or_else(|| "regent".to_owned());
         let batch = format!(
             "BEGIN; CREATE SCHEMA {schema} AUTHORIZATION {owner}; GRANT USAGE ON SCHEMA {schema} TO PUBLIC; {}; COMMIT",

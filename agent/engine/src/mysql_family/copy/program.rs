@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::sink::LENIENT;
+use super::sink::LENIENT_SETUP;
 use super::{Sink, names, step};
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::session::{Session, identifier, literal};
@@ -32,15 +32,15 @@ pub(crate) struct Program {
     create: String,
     /// The `SET` statement for the session settings that it was created under.
     settings: String,
-    /// The collation that the database had then, and the one that it has now, if they differ.
+    /// The database's collation when the program was created, and its current one, if they differ.
     pub(crate) collations: Option<(String, String)>,
-    /// What the catalog says about it, for the comparison.
-    facts: String,
+    /// Checksums of its catalog attributes, for the comparison.
+    checksums: String,
 }
 
 impl Kind {
     /// A query for `keyword`, `name`, `parent` and `facts`, in the order of creation.
-    fn list(self, database: &str, name: Option<&str>) -> String {
+    fn list_sql(self, database: &str, name: Option<&str>) -> String {
         let (catalog, prefix, keyword, parent, facts, order) = match self {
             Self::Library => ("LIBRARIES", "LIBRARY", "'LIBRARY'", "''", "LIBRARY_DEFINITION", "2"),
             Self::Routine => {
@@ -76,13 +76,13 @@ impl Program {
         let current = names(session, &format!("USE {}; SELECT @@collation_database", identifier(database))).await?.concat();
         let mut all = Vec::new();
         for kind in [Kind::Library, Kind::Routine, Kind::View, Kind::Trigger, Kind::Event] {
-            let rows = match session.rows(&step(), &kind.list(database, None)).await {
+            let rows = match session.rows(&step(), &kind.list_sql(database, None)).await {
                 Err(failed) if kind == Kind::Library && failed.number == NO_SUCH_CATALOG => continue,
                 rows => rows?,
             };
             // MariaDB compares some of these names without case.
             for row in rows.iter().filter(|row| row.text("db") == database) {
-                let [keyword, name, table, facts, database] =
+                let [keyword, name, table, checksums, database] =
                     ["keyword", "name", "parent", "facts", "db"].map(|column| row.text(column).to_owned());
                 let mut program = Self {
                     kind,
@@ -90,7 +90,7 @@ impl Program {
                     name,
                     table,
                     keyword,
-                    facts,
+                    checksums,
                     create: String::new(),
                     settings: String::new(),
                     collations: None,
@@ -128,8 +128,9 @@ impl Program {
             }
         };
         self.settings = format!("SET {}", settings.join(", "));
-        let then = row.text("Database Collation");
-        self.collations = (!then.is_empty() && then != database_collation).then(|| (then, database_collation.to_owned()));
+        let original = row.text("Database Collation");
+        self.collations =
+            (!original.is_empty() && original != database_collation).then(|| (original, database_collation.to_owned()));
         Ok(())
     }
 
@@ -171,8 +172,10 @@ impl Program {
     fn context(&self) -> (String, String) {
         let collate = |collation: &str| format!("ALTER DATABASE COLLATE {}", literal(collation));
         match &self.collations {
-            Some((then, now)) => (format!("{}; {}", collate(then), self.settings), format!("{LENIENT}; {}", collate(now))),
-            None => (self.settings.clone(), LENIENT.to_owned()),
+            Some((original, current)) => {
+                (format!("{}; {}", collate(original), self.settings), format!("{LENIENT_SETUP}; {}", collate(current)))
+            }
+            None => (self.settings.clone(), LENIENT_SETUP.to_owned()),
         }
     }
 
@@ -196,16 +199,16 @@ impl Program {
 
     async fn create(&self, sink: &mut Sink<'_>) -> Result<Option<EngineError>, EngineError> {
         let (before, after) = self.context();
-        sink.enter(&self.database).await?;
+        sink.use_database(&self.database).await?;
         sink.run(&before).await?;
         let created = sink.run(&self.create).await;
         sink.run(&after).await?;
         if created.is_err() {
             return Ok(created.err());
         }
-        let found = sink.session.rows(&step(), &self.kind.list(&self.database, Some(&self.name))).await?;
+        let found = sink.session.rows(&step(), &self.kind.list_sql(&self.database, Some(&self.name))).await?;
         // The server drops an event whose time has passed.
-        if found.iter().any(|row| row.text("facts") == self.facts) || (self.kind == Kind::Event && found.is_empty()) {
+        if found.iter().any(|row| row.text("facts") == self.checksums) || (self.kind == Kind::Event && found.is_empty()) {
             return Ok(None);
         }
         Err(step().error(Fault::Server, "the copy has another definition"))

@@ -1,6 +1,6 @@
 //! Streams the rows of one table as `INSERT` statements, in bounded memory.
 
-use super::sink::CURRENT;
+use super::sink::ROW_END_VAR;
 use super::{NO_VIEW, Sink, Table, scan, step};
 use crate::error::EngineError;
 use crate::mysql_family::column::{Column, Kind};
@@ -8,13 +8,13 @@ use crate::mysql_family::json;
 use crate::mysql_family::session::{Call, RawRow, Session, identifier, literal};
 
 /// A statement is sent once it has this many bytes.
-const BATCH: usize = 512 << 10;
+const BATCH_BYTES: usize = 512 << 10;
 /// A longer BLOB or TEXT value is read and written in chunks of this many characters.
-const CHUNK: u64 = 256 << 10;
+const CHUNK_LEN: u64 = 256 << 10;
 
 /// Copies the `count` rows that `session` sees.
 pub(super) async fn copy(session: &mut Session, table: &Table, count: u64, sink: &mut Sink<'_>) -> Result<(), EngineError> {
-    let plan = Plan::of(table);
+    let plan = Plan::new(table);
     if count > 0 && plan.copy_small(session, sink).await? < count {
         plan.copy_large(session, sink).await?;
     }
@@ -23,7 +23,7 @@ pub(super) async fn copy(session: &mut Session, table: &Table, count: u64, sink:
 
 /// The literal for a value of [`Column::exact`]. Whatever a character set conversion could change is written in hex.
 pub(super) fn value(column: &Column, bytes: Option<&[u8]>) -> String {
-    let Some(bytes) = bytes else { return if column.kind == Kind::RowEnd { CURRENT } else { "NULL" }.to_owned() };
+    let Some(bytes) = bytes else { return if column.kind == Kind::RowEnd { ROW_END_VAR } else { "NULL" }.to_owned() };
     let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'-' | b'.'));
     let is_plain = |text: &str| match column.character_set.as_str() {
         _ if text.contains(|c: char| c.is_ascii_control() && c != '\n') => false,
@@ -76,7 +76,7 @@ struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    fn of(table: &'a Table) -> Self {
+    fn new(table: &'a Table) -> Self {
         let columns: Vec<&Column> = table.columns.all.iter().filter(|column| !column.is_generated).collect();
         let names: Vec<String> = columns.iter().map(|column| identifier(&column.name)).collect();
         let large = columns.iter().filter(|column| column.kind == Kind::Large);
@@ -98,20 +98,21 @@ impl<'a> Plan<'a> {
 
     fn values(&self, row: &RawRow) -> Vec<String> {
         let mut hints = (self.columns.len()..).map(|index| row.get(index));
-        let one = |(index, column): (usize, &&Column)| {
+        let render = |(index, column): (usize, &&Column)| {
             let hints = if column.kind == Kind::Json { hints.next().flatten() } else { None };
             hints.and_then(|hints| json::rebuild(row.get(index)?, hints)).unwrap_or_else(|| value(column, row.get(index)))
         };
-        self.columns.iter().enumerate().map(one).collect()
+        self.columns.iter().enumerate().map(render).collect()
     }
 
     async fn copy_small(&self, session: &mut Session, sink: &mut Sink<'_>) -> Result<u64, EngineError> {
-        let sql = format!("SELECT {} FROM {} WHERE {} <= {CHUNK}", self.select(Column::exact, "0"), self.source, self.longest);
+        let sql =
+            format!("SELECT {} FROM {} WHERE {} <= {CHUNK_LEN}", self.select(Column::exact, "0"), self.source, self.longest);
         let (mut cursor, mut batch, mut count) = (session.cursor(&step(), sql)?, Batch::default(), 0);
-        while let Some(row) = cursor.next(&self.next_row()).await? {
+        while let Some(row) = cursor.next(&self.row_deadline()).await? {
             batch.add(&self.insert, &self.values(&row));
             count += 1;
-            if batch.sql.len() >= BATCH {
+            if batch.sql.len() >= BATCH_BYTES {
                 std::mem::take(&mut batch).send(sink).await?;
             }
         }
@@ -119,8 +120,8 @@ impl<'a> Plan<'a> {
         Ok(count)
     }
 
-    /// Where some rows are skipped, the next one may be a whole scan away.
-    fn next_row(&self) -> Call {
+    /// If large rows are skipped, the next row may take a whole scan.
+    fn row_deadline(&self) -> Call {
         if self.columns.iter().any(|column| column.kind == Kind::Large) { scan() } else { step() }
     }
 
@@ -152,15 +153,15 @@ impl<'a> Plan<'a> {
     fn select_chunks(&self) -> String {
         let Self { source, longest, .. } = self;
         let read = |column: &Column| match column.kind {
-            Kind::Large => format!("SUBSTRING({}, regent_chunk * {CHUNK} + 1, {CHUNK})", column.exact()),
+            Kind::Large => format!("SUBSTRING({}, regent_chunk * {CHUNK_LEN} + 1, {CHUNK_LEN})", column.exact()),
             _ => column.exact(),
         };
         // 4096 chunks are 1 GiB, the largest packet.
         let digits = (0..64).map(|digit| format!("SELECT {digit} AS n")).collect::<Vec<_>>().join(" UNION ALL ");
         format!(
             "SELECT {} FROM {source} STRAIGHT_JOIN (SELECT DISTINCT a.n * 64 + b.n AS regent_chunk FROM ({digits}) a, ({digits}) b) regent_numbers \
-             WHERE {longest} > {CHUNK} AND regent_chunk * {CHUNK} < {longest}",
-            self.select(read, &format!("regent_chunk, ({longest} - 1) DIV {CHUNK} + 1 AS regent_chunks"))
+             WHERE {longest} > {CHUNK_LEN} AND regent_chunk * {CHUNK_LEN} < {longest}",
+            self.select(read, &format!("regent_chunk, ({longest} - 1) DIV {CHUNK_LEN} + 1 AS regent_chunks"))
         )
     }
 }

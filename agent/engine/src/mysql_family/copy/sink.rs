@@ -1,22 +1,22 @@
 //! The session that a copy is written to.
 
-use super::{PATIENT, step};
+use super::{COPY_SETUP, step};
 use crate::error::EngineError;
 use crate::mysql_family::column::CURRENT_ROW_END;
 use crate::mysql_family::session::{Session, Target, identifier};
 use crate::partial_restore::Script;
 
 /// The variable that holds the `row_end` of a current row.
-pub(super) const CURRENT: &str = "@regent_current";
+pub(super) const ROW_END_VAR: &str = "@regent_current";
 /// Accepts every value that a table can already hold.
-pub(super) const LENIENT: &str = "SET NAMES utf8mb4, time_zone = '+00:00', foreign_key_checks = 0, \
+pub(super) const LENIENT_SETUP: &str = "SET NAMES utf8mb4, time_zone = '+00:00', foreign_key_checks = 0, \
     sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,NO_ENGINE_SUBSTITUTION'";
-/// Makes a definition mean what it meant on the source.
-const FAITHFUL: &str = "SET explicit_defaults_for_timestamp = 1 \
+/// Makes the server interpret definitions as the source did.
+const DDL_SETUP: &str = "SET explicit_defaults_for_timestamp = 1 \
     /*M!101100 , check_constraint_checks = 0, system_versioning_insert_history = 1 */ /*M!110200 , character_set_collations = '' */";
-/// The same for variables that need a privilege, which whoever loads a file may lack. The limit fails one huge JSON expression
+/// Similar variables that need a privilege, which a user who loads a file may lack. The parser limit fails a huge JSON expression
 /// before it exhausts the memory of a live server.
-const PRIVILEGED: &str = "SET innodb_strict_mode = 0 /*!80013 , sql_require_primary_key = 0, parser_max_mem_size = 268435456 */ \
+const PRIVILEGED_SETUP: &str = "SET innodb_strict_mode = 0 /*!80013 , sql_require_primary_key = 0, parser_max_mem_size = 268435456 */ \
     /*!80030 , sql_generate_invisible_primary_key = 0 */ /*!80400 , restrict_fk_on_non_standard_key = 0 */";
 
 pub(crate) struct Sink<'a> {
@@ -25,20 +25,23 @@ pub(crate) struct Sink<'a> {
     pub(super) database: String,
     /// Gets every statement that [`Sink::run`] runs.
     script: Option<Script<'a>>,
-    /// Whether the script follows the session into each database.
+    /// Whether `USE` statements are written to the script.
     pub(crate) records_use: bool,
 }
 
 impl<'a> Sink<'a> {
     pub(crate) async fn connect(target: &Target, script: Option<Script<'a>>) -> Result<Self, EngineError> {
-        let session = target.clone().with_setup(PATIENT).with_setup(PRIVILEGED).connect(&step()).await?;
+        let session = target.clone().with_setup(COPY_SETUP).with_setup(PRIVILEGED_SETUP).connect(&step()).await?;
         let (mut sink, [before, since]) =
             (Self { session, database: String::new(), script, records_use: false }, CURRENT_ROW_END);
-        sink.run(&format!("{LENIENT};\n{FAITHFUL};\nSET {CURRENT} = {before} /*M!110500 , {CURRENT} = {since} */")).await?;
+        sink.run(&format!(
+            "{LENIENT_SETUP};\n{DDL_SETUP};\nSET {ROW_END_VAR} = {before} /*M!110500 , {ROW_END_VAR} = {since} */"
+        ))
+        .await?;
         Ok(sink)
     }
 
-    pub(crate) async fn enter(&mut self, database: &str) -> Result<(), EngineError> {
+    pub(crate) async fn use_database(&mut self, database: &str) -> Result<(), EngineError> {
         database.clone_into(&mut self.database);
         let sql = format!("USE {}", identifier(database));
         if self.records_use { self.run(&sql).await } else { Ok(self.session.run(&step(), &sql).await?) }

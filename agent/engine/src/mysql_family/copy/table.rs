@@ -9,8 +9,8 @@ use crate::error::{EngineError, Fault};
 use crate::mysql_family::column::{Column, Columns, Kind};
 use crate::mysql_family::session::{Row, Session, identifier, literal};
 
-/// Engines whose rows lie in other tables or on other servers, or nowhere.
-const ELSEWHERE: [&str; 7] = ["BLACKHOLE", "CONNECT", "FEDERATED", "MRG_MYISAM", "OQGRAPH", "SPHINX", "SPIDER"];
+/// Engines that store their rows in other tables, on other servers, or not at all.
+const EXTERNAL_ENGINES: [&str; 7] = ["BLACKHOLE", "CONNECT", "FEDERATED", "MRG_MYISAM", "OQGRAPH", "SPHINX", "SPIDER"];
 const PROBE: &str = "regent_probe";
 
 /// The catalog columns that are compared. Expression texts are not, because servers reformat them.
@@ -42,8 +42,8 @@ pub(crate) enum Storage {
     Sequence,
     /// Every restart empties it.
     Memory,
-    /// The rows lie in other tables or on another server.
-    Elsewhere,
+    /// The rows are in other tables or on another server.
+    External,
 }
 
 impl Storage {
@@ -52,7 +52,7 @@ impl Storage {
         match table.text("ENGINE").to_ascii_uppercase().as_str() {
             _ if table.text("TABLE_TYPE") == "SEQUENCE" => Self::Sequence,
             "MEMORY" => Self::Memory,
-            engine if ELSEWHERE.contains(&engine) => Self::Elsewhere,
+            engine if EXTERNAL_ENGINES.contains(&engine) => Self::External,
             _ => Self::Rows,
         }
     }
@@ -61,25 +61,26 @@ impl Storage {
 impl Table {
     /// Also makes `database` the session's default.
     pub(crate) async fn read(session: &mut Session, database: &str, name: &str) -> Result<Self, EngineError> {
-        Self::ask(session, database, name).await.map_err(|error| error.about(format!("table {database}.{name}")))
+        Self::query(session, database, name).await.map_err(|error| error.about(format!("table {database}.{name}")))
     }
 
-    async fn ask(session: &mut Session, database: &str, name: &str) -> Result<Self, EngineError> {
-        let named = format!("WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {}", literal(database), literal(name));
+    async fn query(session: &mut Session, database: &str, name: &str) -> Result<Self, EngineError> {
+        let filter = format!("WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {}", literal(database), literal(name));
         let create =
             session.raw_row(&step(), &format!("USE {}; SHOW CREATE TABLE {}", identifier(database), identifier(name))).await?;
-        let about = session.row(&step(), &format!("SELECT TABLE_TYPE, ENGINE FROM information_schema.TABLES {named}")).await?;
-        let about = about.unwrap_or_default();
-        let columns =
-            session.rows(&step(), &format!("SELECT * FROM information_schema.COLUMNS {named} ORDER BY ORDINAL_POSITION")).await?;
+        let info = session.row(&step(), &format!("SELECT TABLE_TYPE, ENGINE FROM information_schema.TABLES {filter}")).await?;
+        let info = info.unwrap_or_default();
+        let columns = session
+            .rows(&step(), &format!("SELECT * FROM information_schema.COLUMNS {filter} ORDER BY ORDINAL_POSITION"))
+            .await?;
         let facts = COMPARED
-            .map(|(view, list)| format!("SELECT CONCAT_WS(' ', '{view}', {list}) FROM information_schema.{view} {named}"));
+            .map(|(view, list)| format!("SELECT CONCAT_WS(' ', '{view}', {list}) FROM information_schema.{view} {filter}"));
         let mut table = Self {
             database: database.to_owned(),
             name: name.to_owned(),
-            storage: Storage::of(&about),
+            storage: Storage::of(&info),
             create: CreateTable::parse(&create.text(1)),
-            columns: Columns::read(about.text("TABLE_TYPE"), columns.iter()),
+            columns: Columns::read(info.text("TABLE_TYPE"), columns.iter()),
             facts: names(session, &facts.join("; ")).await?.iter().map(|fact| fact.replace(" utf8_", " utf8mb3_")).collect(),
         };
         if table.columns.is_versioned && table.columns.all.iter().all(|column| column.kind != Kind::RowEnd) {
@@ -112,7 +113,7 @@ impl Table {
             || self.create.literal_default(&column.name).is_some_and(|default| is_lossy(default) || is_rounded(default))
     }
 
-    /// A table made from this one would have the rounded default too.
+    /// A temporary table created from this one would have the rounded default too.
     ///
     /// In an empty table MySQL evaluates `DEFAULT` beside an aggregate, and MariaDB in a constant condition.
     async fn correct_float_default(&mut self, session: &mut Session, column: &Column) -> Result<(), EngineError> {
@@ -162,12 +163,12 @@ impl Table {
         Ok(session.run(&step(), &format!("DROP TEMPORARY TABLE {PROBE}")).await?)
     }
 
-    /// The first thing that `copy` lacks of this definition.
+    /// The first part of this definition that `copy` lacks.
     pub(super) fn difference(&self, copy: &Self) -> Option<String> {
-        let all = |table: &Self| -> BTreeSet<String> {
+        let facts_of = |table: &Self| -> BTreeSet<String> {
             table.facts.iter().cloned().chain(table.create.constraints().map(|name| format!("constraint {name}"))).collect()
         };
-        all(self).difference(&all(copy)).next().map(|fact| format!("it lacks \"{fact}\""))
+        facts_of(self).difference(&facts_of(copy)).next().map(|fact| format!("it lacks \"{fact}\""))
     }
 }
 

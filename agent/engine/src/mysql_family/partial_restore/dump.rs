@@ -11,7 +11,7 @@ use crate::partial_restore::{Part, Report, STAGING};
 const SYSTEM_DATABASES: [&str; 6] = ["information_schema", "mysql", "performance_schema", "regent", "sys", STAGING];
 /// The server that loads the dump has its own.
 const SYSTEM_ACCOUNTS: &str = "^(root$|regent(_|$)|restore_part$|mysql[.]|mariadb[.]sys$)";
-/// A grant outlives its table, column or routine, but cannot be given again.
+/// A grant outlives its table, column or routine, but cannot be granted again.
 const NO_SUCH_OBJECT: [u16; 3] = [1146, 1054, 1305];
 
 /// `sink` is a session on the same temporary server. Every table is loaded there and compared.
@@ -27,25 +27,25 @@ pub(super) async fn write(kind: EngineKind, source: &mut Source, sink: &mut Sink
             plans.push(plan);
         }
     }
-    let (accounts, mut report) = (accounts(kind, sink).await?, Report::default());
+    let (accounts, mut report) = (write_accounts(kind, sink).await?, Report::default());
     for sequences in [true, false] {
         for plan in &plans {
-            report.rows += tables(plan, sequences, source, sink).await?;
+            report.rows += write_tables(plan, sequences, source, sink).await?;
         }
     }
     let all = plans.iter_mut().flat_map(|plan| std::mem::take(&mut plan.programs)).collect();
-    report.left_out = programs(all, sink).await?;
+    report.left_out = write_programs(all, sink).await?;
     for account in accounts {
-        grants(&account, sink).await?;
+        write_grants(&account, sink).await?;
     }
     plans.into_iter().for_each(|plan| report.add(plan.report));
     Ok(report)
 }
 
 /// Writes either the sequences or the tables of a database. Returns the number of rows.
-async fn tables(plan: &Plan, sequences: bool, source: &mut Source, sink: &mut Sink<'_>) -> Result<u64, EngineError> {
+async fn write_tables(plan: &Plan, sequences: bool, source: &mut Source, sink: &mut Sink<'_>) -> Result<u64, EngineError> {
     sink.session.run(&step(), &plan.create_staging()).await?;
-    sink.enter(STAGING).await?;
+    sink.use_database(STAGING).await?;
     sink.record(&format!("USE {}", identifier(&plan.into))).await?;
     let mut rows = 0;
     for table in &plan.tables {
@@ -63,8 +63,8 @@ async fn tables(plan: &Plan, sequences: bool, source: &mut Source, sink: &mut Si
     Ok(rows)
 }
 
-/// Returns the views that no server would accept, because what they read is gone.
-async fn programs(all: Vec<Program>, sink: &mut Sink<'_>) -> Result<Vec<String>, EngineError> {
+/// Returns the views that no server would accept, because their base tables are gone.
+async fn write_programs(all: Vec<Program>, sink: &mut Sink<'_>) -> Result<Vec<String>, EngineError> {
     let (views, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|program| program.kind == ProgramKind::View);
     for program in others {
         sink.record(&format!("USE {};\n{}", identifier(&program.database), program.script())).await?;
@@ -79,7 +79,7 @@ async fn programs(all: Vec<Program>, sink: &mut Sink<'_>) -> Result<Vec<String>,
 }
 
 /// Writes the accounts and roles, and returns their names.
-async fn accounts(kind: EngineKind, sink: &mut Sink<'_>) -> Result<Vec<String>, EngineError> {
+async fn write_accounts(kind: EngineKind, sink: &mut Sink<'_>) -> Result<Vec<String>, EngineError> {
     let (is_role, order) = match kind {
         EngineKind::Mariadb => ("is_role", "1"),
         // `SHOW CREATE USER` names the default roles, which must exist by then.
@@ -107,7 +107,7 @@ async fn accounts(kind: EngineKind, sink: &mut Sink<'_>) -> Result<Vec<String>, 
     Ok(accounts)
 }
 
-async fn grants(account: &str, sink: &mut Sink<'_>) -> Result<(), EngineError> {
+async fn write_grants(account: &str, sink: &mut Sink<'_>) -> Result<(), EngineError> {
     for grant in names(&mut sink.session, &format!("SHOW GRANTS FOR {account}")).await? {
         let is_stale = sink.session.run(&step(), &grant).await.is_err_and(|failed| NO_SUCH_OBJECT.contains(&failed.number));
         if !is_stale {

@@ -7,8 +7,9 @@ use crate::partial_restore::{Part, Report, STAGING};
 
 pub(super) struct Plan {
     pub(super) part: Part,
+    /// The target database.
     pub(super) into: String,
-    /// Of `CREATE DATABASE`.
+    /// The options of `CREATE DATABASE`.
     pub(super) options: String,
     /// Sequences first.
     pub(super) tables: Vec<Table>,
@@ -36,11 +37,11 @@ impl Plan {
             }
         }
         let programs = Program::read_all(&mut source.catalog, &part.database).await?;
-        let columns = plan.columns_of_namesake(&programs);
+        let columns = plan.ambiguous_columns(&programs);
         programs.into_iter().for_each(|program| plan.add_program(program, &columns));
         if part.table.is_some() && plan.tables.is_empty() && plan.programs.is_empty() {
             return Err(EngineError::new(
-                super::DOING,
+                super::ACTION,
                 Fault::Refused,
                 format!("cannot copy {}", plan.report.left_out.join("; ")),
             ));
@@ -49,7 +50,7 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Whether the part gets another name than it had.
+    /// Whether the target database differs from the original.
     pub(super) fn is_copy(&self) -> bool {
         self.into != self.part.database
     }
@@ -62,7 +63,7 @@ impl Plan {
     fn add_table(&mut self, mut table: Table) -> Vec<String> {
         let (is_copy, Report { left_out, shared, .. }) = (self.is_copy(), &mut self.report);
         match table.storage {
-            Storage::Elsewhere if is_copy => {
+            Storage::External if is_copy => {
                 left_out.push(format!("{table}: its engine would write to the same rows as the original"));
                 return Vec::new();
             }
@@ -86,7 +87,7 @@ impl Plan {
     }
 
     /// The columns of a table that is named like its database, unless an object's name could be meant as well.
-    fn columns_of_namesake(&self, programs: &[Program]) -> Vec<String> {
+    fn ambiguous_columns(&self, programs: &[Program]) -> Vec<String> {
         let objects = self.tables.iter().map(|table| &table.name).chain(programs.iter().map(|program| &program.name));
         let objects: Vec<String> = objects.map(|name| name.to_lowercase()).collect();
         let is_object = |column: &String| objects.iter().any(|name| name == column || tokens::split(name)[0] == column);
@@ -98,9 +99,9 @@ impl Plan {
         columns.map(|column| column.name.to_lowercase()).filter(|column| !is_object(column)).collect()
     }
 
-    fn add_program(&mut self, mut program: Program, namesake_columns: &[String]) {
+    fn add_program(&mut self, mut program: Program, ambiguous_columns: &[String]) {
         if let Some(table) = &self.part.table {
-            // The database's collation is not this restore's to change.
+            // Restoring one table must not change the database's collation.
             program.collations = None;
             match program.kind {
                 ProgramKind::Trigger if program.table == *table => {}
@@ -114,7 +115,7 @@ impl Plan {
         }
         if self.is_copy() && matches!(program.kind, ProgramKind::Trigger | ProgramKind::Event) {
             self.report.left_out.push(format!("{program}: it could write to live data"));
-        } else if self.is_copy() && program.names_its_database(namesake_columns) {
+        } else if self.is_copy() && program.names_its_database(ambiguous_columns) {
             self.report.left_out.push(format!("{program}: its text has \"{}.\", which may reach the original", program.database));
         } else {
             program.as_on_primary();

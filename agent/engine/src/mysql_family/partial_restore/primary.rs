@@ -3,17 +3,17 @@
 use regent_core::EngineKind;
 
 use super::plan::Plan;
-use super::{DOING, admin};
+use super::{ACTION, admin_target};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::copy::{ProgramKind, Sink, Table, names, step};
 use crate::mysql_family::session::{Session, Target, identifier, literal};
-use crate::partial_restore::{Part, STAGING, taken};
+use crate::partial_restore::{Part, STAGING, already_exists};
 
-/// Loads a copy into MariaDB: `read_only` does not bind the agent's own account, and a demotion does not end its sessions.
+/// The account that loads a copy into MariaDB. The agent's own bypasses `read_only`, and its sessions survive a demotion.
 const LOADER: &str = "restore_part";
 /// "Can't create database; database exists".
-const EXISTS: u16 = 1007;
+const DB_EXISTS: u16 = 1007;
 
 /// A session of the agent's account.
 pub(super) struct Primary {
@@ -23,24 +23,28 @@ pub(super) struct Primary {
 
 /// What a restore has created outside the staging database, and must remove if it fails.
 #[derive(Default)]
-pub(super) struct Created {
+pub(super) struct CreatedObjects {
     pub(super) database: Option<String>,
     pub(super) tables: Vec<String>,
 }
 
-impl Created {
+impl CreatedObjects {
     /// Makes the target the sink's database, and creates it if needed.
     pub(super) async fn enter_target(&mut self, sink: &mut Sink<'_>, plan: &Plan) -> Result<(), EngineError> {
-        // Asked first, because even a failing CREATE DATABASE waits for every transaction in that database.
+        // Checks first, because even a failing CREATE DATABASE waits for every transaction in that database.
         let is_shared = plan.part.table.is_some() && names(&mut sink.session, "SHOW DATABASES").await?.contains(&plan.into);
         if self.database.is_none() && !is_shared {
             let created = sink.session.run(&step(), &format!("CREATE DATABASE {}{}", identifier(&plan.into), plan.options)).await;
             created.map_err(|failed| {
-                if failed.number == EXISTS { taken(DOING, &format!("a database {}", plan.into)) } else { failed.error }
+                if failed.number == DB_EXISTS {
+                    already_exists(ACTION, &format!("a database {}", plan.into))
+                } else {
+                    failed.error
+                }
             })?;
             self.database = Some(plan.into.clone());
         }
-        sink.enter(&plan.into).await
+        sink.use_database(&plan.into).await
     }
 }
 
@@ -60,20 +64,20 @@ impl Primary {
 
     pub(super) async fn check_free(&mut self, part: &Part, into: &str) -> Result<(), EngineError> {
         match &part.table {
-            Some(table) if self.has_table(into, table).await? => Err(taken(DOING, &format!("a table {into}.{table}"))),
+            Some(table) if self.has_table(into, table).await? => Err(already_exists(ACTION, &format!("a table {into}.{table}"))),
             None if self.has("SCHEMATA", format!("SCHEMA_NAME = {}", literal(into))).await? => {
-                Err(taken(DOING, &format!("a database {into}")))
+                Err(already_exists(ACTION, &format!("a database {into}")))
             }
             _ => Ok(()),
         }
     }
 
-    /// Refuses names that a renamed original still holds, and completes the report by what the primary has.
+    /// Refuses names that a renamed original still uses, and updates the report from the primary's catalog.
     pub(super) async fn check_dependents(&mut self, plan: &mut Plan) -> Result<(), EngineError> {
         let into = literal(&plan.into);
         for trigger in plan.programs.iter().filter(|program| program.kind == ProgramKind::Trigger) {
             if self.has("TRIGGERS", format!("TRIGGER_SCHEMA = {into} AND TRIGGER_NAME = {}", literal(&trigger.name))).await? {
-                return Err(held_by_another_table(&trigger.to_string()));
+                return Err(name_conflict(&trigger.to_string()));
             }
         }
         for table in plan.tables.iter().filter(|_| plan.part.table.is_some()) {
@@ -82,7 +86,7 @@ impl Primary {
                     .has("REFERENTIAL_CONSTRAINTS", format!("CONSTRAINT_SCHEMA = {into} AND CONSTRAINT_NAME = {}", literal(&key)))
                     .await?
                 {
-                    return Err(held_by_another_table(&format!("foreign key {key}")));
+                    return Err(name_conflict(&format!("foreign key {key}")));
                 }
             }
             if self.has_table(&plan.into, &table.name).await? {
@@ -100,7 +104,7 @@ impl Primary {
     /// The account that loads the copy.
     pub(super) async fn loader(&mut self, config: &Config, into: &str) -> Result<Target, EngineError> {
         if self.kind != EngineKind::Mariadb {
-            return Ok(admin(self.kind, config));
+            return Ok(admin_target(self.kind, config));
         }
         let (account, password) = (format!("{LOADER}@localhost"), literal(config.admin_password.reveal()));
         let grants = [STAGING, into].map(|database| format!("GRANT ALL ON {}.* TO {account}", identifier(&pattern(database))));
@@ -110,10 +114,10 @@ impl Primary {
             .await?;
         Ok(Target::new("localhost", config.port, LOADER, &config.admin_password)
             .without_tls()
-            .by_socket(&config.run_dir.join("mariadb.sock")))
+            .with_socket(&config.run_dir.join("mariadb.sock")))
     }
 
-    pub(super) async fn remove(&mut self, created: &Created) -> Result<(), EngineError> {
+    pub(super) async fn remove(&mut self, created: &CreatedObjects) -> Result<(), EngineError> {
         if self.has("SCHEMATA", format!("SCHEMA_NAME = '{STAGING}'")).await? {
             self.write(&format!("DROP DATABASE {STAGING}")).await?;
         }
@@ -131,7 +135,7 @@ impl Primary {
         Ok(())
     }
 
-    /// Gives each account its privileges on the whole original for the copy too.
+    /// Grants the original's database-level privileges on the copy.
     pub(super) async fn copy_grants(&mut self, from: &str, to: &str) -> Result<(), EngineError> {
         let grants = format!(
             "SELECT GRANTEE AS who, GROUP_CONCAT(PRIVILEGE_TYPE SEPARATOR ', ') AS what FROM information_schema.SCHEMA_PRIVILEGES \
@@ -140,8 +144,8 @@ impl Primary {
             literal(&pattern(from))
         );
         for row in self.session.rows(&step(), &grants).await? {
-            let Some(who) = account(row.text("who")) else { continue };
-            self.write(&format!("GRANT {} ON {}.* TO {who}", row.text("what"), identifier(&pattern(to)))).await?;
+            let Some(grantee) = quote_grantee(row.text("who")) else { continue };
+            self.write(&format!("GRANT {} ON {}.* TO {grantee}", row.text("what"), identifier(&pattern(to)))).await?;
         }
         Ok(())
     }
@@ -155,8 +159,8 @@ impl Primary {
         );
         for row in self.session.rows(&step(), &grants).await? {
             // The catalog compares names without case.
-            let is_its = row.text("TABLE_SCHEMA") == table.database && row.text("TABLE_NAME") == table.name;
-            let Some(who) = account(row.text("GRANTEE")).filter(|_| is_its) else { continue };
+            let is_match = row.text("TABLE_SCHEMA") == table.database && row.text("TABLE_NAME") == table.name;
+            let Some(grantee) = quote_grantee(row.text("GRANTEE")).filter(|_| is_match) else { continue };
             let column = match row.text("COLUMN_NAME") {
                 "" => String::new(),
                 name if table.columns.all.iter().any(|column| column.name.eq_ignore_ascii_case(name)) => {
@@ -164,7 +168,7 @@ impl Primary {
                 }
                 _ => continue,
             };
-            self.write(&format!("GRANT SELECT{column} ON {}.{} TO {who}", identifier(to), identifier(&table.name))).await?;
+            self.write(&format!("GRANT SELECT{column} ON {}.{} TO {grantee}", identifier(to), identifier(&table.name))).await?;
         }
         Ok(())
     }
@@ -172,16 +176,16 @@ impl Primary {
     /// The agent's account could write to a demoted MariaDB primary, which would then diverge from the next one.
     async fn write(&mut self, sql: &str) -> Result<(), EngineError> {
         if !self.session.is_writable(&step()).await? {
-            return Err(EngineError::new(DOING, Fault::ReadOnly, "this server is no longer the primary"));
+            return Err(EngineError::new(ACTION, Fault::ReadOnly, "this server is no longer the primary"));
         }
         Ok(self.session.run(&step(), sql).await?)
     }
 }
 
-fn held_by_another_table(object: &str) -> EngineError {
-    let why =
+fn name_conflict(object: &str) -> EngineError {
+    let reason =
         format!("another table already has the {object}, perhaps the renamed original: drop it there, or choose another --as");
-    EngineError::new(DOING, Fault::Refused, why)
+    EngineError::new(ACTION, Fault::Refused, reason)
 }
 
 /// A database name as `GRANT` takes it, without wildcards.
@@ -189,8 +193,8 @@ fn pattern(database: &str) -> String {
     database.replace('\\', "\\\\").replace('_', "\\_").replace('%', "\\%")
 }
 
-/// An account as the server lists it: `'o'brien'@'%'`, with nothing escaped.
-pub(crate) fn account(listed: &str) -> Option<String> {
+/// Quotes an account that the server has listed without escaping, such as `'o'brien'@'%'`.
+pub(crate) fn quote_grantee(listed: &str) -> Option<String> {
     let (user, host) = listed.strip_prefix('\'')?.strip_suffix('\'')?.rsplit_once("'@'")?;
     // A MariaDB role has no host.
     Some(if host.is_empty() { literal(user) } else { format!("{}@{}", literal(user), literal(host)) })
@@ -201,9 +205,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_people_stay_names() {
-        assert_eq!(account("'app'@'%'").as_deref(), Some("'app'@'%'"));
-        let obrien = account("'o'brien'@'10.0.0.%'").expect("an account");
+    fn listed_account_names_are_escaped() {
+        assert_eq!(quote_grantee("'app'@'%'").as_deref(), Some("'app'@'%'"));
+        let obrien = quote_grantee("'o'brien'@'10.0.0.%'").expect("an account");
         assert_eq!(obrien, format!("{}@'10.0.0.%'", literal("o'brien")));
     }
 }

@@ -39,7 +39,7 @@ impl Session {
 impl Cursor<'_> {
     pub(crate) async fn next(&mut self, call: &Call) -> Result<Option<RawRow>, SqlError> {
         let next =
-            tokio::time::timeout_at(call.until, self.rows.try_next()).await.map_err(|_| call.timed_out("no row in time"))?;
+            tokio::time::timeout_at(call.deadline, self.rows.try_next()).await.map_err(|_| call.timed_out("no row in time"))?;
         let row = next.map_err(|error| SqlError::from_sqlx(call, &error))?;
         *self.busy = row.is_some();
         Ok(row.map(RawRow))

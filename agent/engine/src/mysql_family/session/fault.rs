@@ -7,14 +7,12 @@ use sqlx::mysql::MySqlDatabaseError;
 use super::Call;
 use crate::error::{EngineError, Fault};
 
-/// A failed statement, with the server's own number where it has one (0 else).
+/// A failed statement. `number` is the server's error number, or 0 if there is none.
 #[derive(Clone, Debug)]
 pub(crate) struct SqlError {
     pub(crate) number: u16,
     pub(crate) error: EngineError,
 }
-
-// === impl SqlError ===
 
 impl SqlError {
     pub(super) fn from_sqlx(call: &Call, error: &sqlx::Error) -> Self {
@@ -30,7 +28,6 @@ impl SqlError {
         }
     }
 
-    /// The kind of fault.
     pub(crate) fn fault(&self) -> Fault {
         self.error.fault
     }
@@ -48,7 +45,7 @@ impl fmt::Display for SqlError {
     }
 }
 
-/// What kind of fault the server's number means. Both servers share these numbers.
+/// MySQL and MariaDB share these error numbers.
 fn classify(number: u16, message: &str) -> Fault {
     match number {
         1040 | 1203 | 1226 => Fault::TooManyConnections,
@@ -57,16 +54,16 @@ fn classify(number: u16, message: &str) -> Fault {
         1290 if message.contains("read-only") || message.contains("read_only") => Fault::ReadOnly,
         1792 | 1836 => Fault::ReadOnly,
         1021 | 1114 => Fault::DiskFull,
-        _ if ["No space left", "errno: 28", "error 28", "Disk quota"].iter().any(|words| message.contains(words)) => {
+        _ if ["No space left", "errno: 28", "error 28", "Disk quota"].iter().any(|text| message.contains(text)) => {
             Fault::DiskFull
         }
         _ if ["errno: 5 ", "errno: 30 ", "Input/output error", "Read-only file system"]
             .iter()
-            .any(|words| message.contains(words)) =>
+            .any(|text| message.contains(text)) =>
         {
             Fault::DiskFailed
         }
-        // The server ends, or has ended our session.
+        // The server is shutting down, or has ended this session.
         1053 | 1077 | 1079 | 1317 | 1927 | 2006 | 2013 | 3169 | 4031 => Fault::Unreachable,
         1205 | 1290 | 3032 => Fault::Refused,
         1969 | 3024 => Fault::Timeout,
@@ -79,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_are_told_apart_by_number_and_words() {
+    fn faults_are_classified_by_number_and_message() {
         assert_eq!(classify(1040, "Too many connections"), Fault::TooManyConnections);
         assert_eq!(classify(1045, "Access denied"), Fault::Denied);
         assert_eq!(classify(1290, "running with the --super-read-only option"), Fault::ReadOnly);

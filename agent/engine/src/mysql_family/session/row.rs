@@ -9,8 +9,6 @@ pub(crate) struct Row {
     columns: Vec<(String, Option<String>)>,
 }
 
-// === impl Row ===
-
 impl Row {
     pub(crate) fn new(columns: Vec<(String, Option<String>)>) -> Self {
         Self { columns }
@@ -31,22 +29,21 @@ impl Row {
         self.columns.iter().find(|(name, _)| name.eq_ignore_ascii_case(column)).and_then(|(_, value)| value.as_deref())
     }
 
-    /// The text of the first column, for results that name it by what was asked.
+    /// The text of the first column, for results whose column name depends on the query.
     pub(crate) fn first(&self) -> &str {
         self.columns.first().and_then(|(_, value)| value.as_deref()).unwrap_or_default()
     }
 
-    /// The column as a number; `None` when it is none.
+    /// `None` if the column is not a number.
     pub(crate) fn number(&self, column: &str) -> Option<u64> {
         self.optional(column).and_then(|text| text.parse().ok())
     }
 
-    /// The column as a yes or no: 1, ON, Yes; MariaDB's `read_only` has two more words for yes.
+    /// The column as a boolean: 1, ON or Yes. MariaDB's `read_only` has two more true values.
     pub(crate) fn flag(&self, column: &str) -> bool {
         matches!(self.text(column).to_ascii_lowercase().as_str(), "1" | "on" | "yes" | "no_lock" | "no_lock_no_admin")
     }
 
-    /// Whether the result has this column.
     pub(crate) fn has(&self, column: &str) -> bool {
         self.columns.iter().any(|(name, _)| name.eq_ignore_ascii_case(column))
     }
@@ -57,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_of_mariadbs_words_for_read_only_is_a_yes() {
+    fn all_mariadb_read_only_levels_are_true() {
         let flag = |value: &str| Row::new(vec![("read_only".to_owned(), Some(value.to_owned()))]).flag("read_only");
         for value in ["1", "ON", "NO_LOCK", "NO_LOCK_NO_ADMIN"] {
             assert!(flag(value), "{value}");

@@ -9,32 +9,29 @@ use sqlx::ConnectOptions;
 use sqlx::mysql::{MySqlConnectOptions, MySqlConnection, MySqlSslMode};
 use tokio::time::Instant;
 
-use super::{Call, HANDSHAKE, Session, SqlError};
+use super::{CONNECT_TIMEOUT, Call, Session, SqlError};
 use crate::config::{Config, Secret};
 use crate::error::Fault;
-use crate::mysql_family::setup::{SESSION, SILENT};
+use crate::mysql_family::setup::{NO_BINLOG, SESSION_SETUP};
 use crate::replication_tls::{Tunnel, UNVERIFIED};
 
-/// Where to connect, and as whom.
+/// A server's address and login.
 #[derive(Clone)]
 pub(crate) struct Target {
     options: MySqlConnectOptions,
     password: Secret,
-    /// Said first in each session.
+    /// Runs at the start of each session.
     setup: String,
-    /// Set where the server shows no certificate that can be read: its key encrypts the password then.
+    /// Set if the server has no usable certificate. Its public key then encrypts the password.
     plain: Arc<AtomicBool>,
-    /// To a server of another member's that is verified.
-    way: Option<Tunnel>,
-    /// By no other.
-    only_so: bool,
+    /// Verifies the certificate of another member's server.
+    tunnel: Option<Tunnel>,
+    /// Refuses to connect without `tunnel`.
+    must_verify: bool,
 }
 
-// === impl Target ===
-
 impl Target {
-    /// A server on `host:port`, by TLS with whatever certificate it shows. Where that cannot be (a certificate of X.509 version 1, none
-    /// at all), without.
+    /// Connects with TLS, without verifying the certificate. Falls back to plaintext if there is none, or it is X.509 version 1.
     pub(crate) fn new(host: &str, port: u16, user: &str, password: &Secret) -> Self {
         let options = MySqlConnectOptions::new()
             .username(user)
@@ -42,20 +39,27 @@ impl Target {
             .port(port)
             .ssl_mode(MySqlSslMode::Required)
             .statement_cache_capacity(0)
-            // No SET round trip of sqlx's own; `my_setup` says what is needed.
+            // Skips sqlx's own SET round trip. `setup` sets what is needed.
             .pipes_as_concat(false)
             .no_engine_substitution(false)
             .timezone(None)
             .set_names(false)
             // Statements carry passwords.
             .disable_statement_logging();
-        Self { options, password: password.clone(), setup: SESSION.to_owned(), plain: Arc::default(), way: None, only_so: false }
+        Self {
+            options,
+            password: password.clone(),
+            setup: SESSION_SETUP.to_owned(),
+            plain: Arc::default(),
+            tunnel: None,
+            must_verify: false,
+        }
     }
 
-    /// Another member's MySQL server, as `user` with the password of replication: verified, where that can be.
+    /// Another member's server, as `user` with the replication password. It is verified if possible.
     pub(crate) fn to_member(config: &Config, member: MemberId, (host, port): (&str, u16), user: &str) -> Self {
-        let way = config.wire.way(EngineKind::Mysql, member, host, port);
-        Self { way, ..Self::new(host, port, user, &config.replication_password) }
+        let tunnel = config.wire.tunnel(EngineKind::Mysql, member, host, port);
+        Self { tunnel, ..Self::new(host, port, user, &config.replication_password) }
     }
 
     /// The same server for another account, without this one's setup.
@@ -63,7 +67,7 @@ impl Target {
         Self {
             options: self.options.clone().username(user),
             password: password.clone(),
-            setup: SESSION.to_owned(),
+            setup: SESSION_SETUP.to_owned(),
             ..self.clone()
         }
     }
@@ -72,19 +76,19 @@ impl Target {
         &self.password
     }
 
-    /// By a way that verifies the server, where there is one.
-    pub(crate) fn by(self, way: Option<Tunnel>) -> Self {
-        Self { way, ..self }
+    /// Connects through a verifying tunnel, if there is one.
+    pub(crate) fn via(self, tunnel: Option<Tunnel>) -> Self {
+        Self { tunnel, ..self }
     }
 
-    /// While it cannot be verified nobody is sent anything.
-    pub(crate) fn only_verified(self, only_so: bool) -> Self {
-        Self { only_so, ..self }
+    /// If set, nothing is sent to a server that cannot be verified.
+    pub(crate) fn only_verified(self, must_verify: bool) -> Self {
+        Self { must_verify, ..self }
     }
 
-    /// What its sessions write is no history. For accounts that may say so.
-    pub(crate) fn silent(self) -> Self {
-        self.with_setup(SILENT)
+    /// Disables binary logging in its sessions. The account needs the privilege for that.
+    pub(crate) fn unlogged(self) -> Self {
+        self.with_setup(NO_BINLOG)
     }
 
     /// With one more statement after connecting.
@@ -100,34 +104,37 @@ impl Target {
         self
     }
 
-    /// By this unix socket.
-    pub(crate) fn by_socket(mut self, socket: &std::path::Path) -> Self {
+    pub(crate) fn with_socket(mut self, socket: &std::path::Path) -> Self {
         self.options = self.options.socket(socket).database("mysql");
         self
     }
 
-    /// Sessions that set nothing: a server tells of each setting who has set it last, and that would be the session.
+    /// Sets no session variables. The server reports who set each variable last, and would name this session.
     pub(crate) fn bare(mut self) -> Self {
         "DO 0".clone_into(&mut self.setup);
         self
     }
 
-    /// Opens a connection.
     pub(crate) async fn connect(&self, call: &Call) -> Result<Session, SqlError> {
-        let call = &call.within(HANDSHAKE);
-        let connection = match tokio::time::timeout_at(call.until, self.open(call)).await {
+        let call = &call.within(CONNECT_TIMEOUT);
+        let connection = match tokio::time::timeout_at(call.deadline, self.open(call)).await {
             Err(_) => return Err(call.timed_out("the connection timed out")),
             Ok(opened) => opened?,
         };
-        let mut session = Session { connection: Some(connection), busy: false, used: Instant::now() };
+        let mut session = Session { connection: Some(connection), busy: false, last_used: Instant::now() };
         session.run(call, &self.setup).await?;
         Ok(session)
     }
 
-    /// There is no other way to try.
-    async fn open_verified(&self, way: &Tunnel, options: MySqlConnectOptions, call: &Call) -> Result<MySqlConnection, SqlError> {
+    /// Has no fallback to an unverified connection.
+    async fn open_verified(
+        &self,
+        tunnel: &Tunnel,
+        options: MySqlConnectOptions,
+        call: &Call,
+    ) -> Result<MySqlConnection, SqlError> {
         let unreachable = |detail: String| SqlError { number: 0, error: call.error(Fault::Unreachable, detail) };
-        let bridge = way.open().await.map_err(|error| unreachable(error.to_string()))?;
+        let bridge = tunnel.open().await.map_err(|error| unreachable(error.to_string()))?;
         let options = options.host("127.0.0.1").port(bridge.port).ssl_mode(MySqlSslMode::Required);
         options.connect().await.map_err(|error| match bridge.failure() {
             Some(failure) => unreachable(failure),
@@ -136,38 +143,38 @@ impl Target {
     }
 
     async fn open(&self, call: &Call) -> Result<MySqlConnection, SqlError> {
-        let open = |password: String| async move { self.open_by(&password, call).await };
+        let open = |password: String| async move { self.open_with(&password, call).await };
         self.password.try_all(open, |refused: &SqlError| refused.error.fault == Fault::Denied).await
     }
 
-    async fn open_by(&self, password: &str, call: &Call) -> Result<MySqlConnection, SqlError> {
-        // An account without a password takes none, not an empty one.
+    async fn open_with(&self, password: &str, call: &Call) -> Result<MySqlConnection, SqlError> {
+        // For an account without a password, the password must be omitted rather than empty.
         let options = self.options.clone();
         let options = if password.is_empty() { options } else { options.password(password) };
-        if let Some(way) = &self.way {
-            return self.open_verified(way, options, call).await;
+        if let Some(tunnel) = &self.tunnel {
+            return self.open_verified(tunnel, options, call).await;
         }
-        if self.only_so {
+        if self.must_verify {
             return Err(SqlError { number: 0, error: call.error(Fault::Refused, UNVERIFIED) });
         }
         if matches!(options.get_ssl_mode(), MySqlSslMode::Disabled) {
             return options.connect().await.map_err(|error| SqlError::from_sqlx(call, &error));
         }
         let plain = self.plain.load(Ordering::Relaxed);
-        let by = |plain| if plain { MySqlSslMode::Disabled } else { MySqlSslMode::Required };
-        let first = match options.clone().ssl_mode(by(plain)).connect().await {
+        let mode = |plain| if plain { MySqlSslMode::Disabled } else { MySqlSslMode::Required };
+        let first = match options.clone().ssl_mode(mode(plain)).connect().await {
             Ok(connection) => return Ok(connection),
-            Err(error) if plain || is_about_tls(&error) => error,
+            Err(error) if plain || is_tls_error(&error) => error,
             Err(error) => return Err(SqlError::from_sqlx(call, &error)),
         };
-        match options.clone().ssl_mode(by(!plain)).connect().await {
+        match options.clone().ssl_mode(mode(!plain)).connect().await {
             Ok(connection) => {
                 tracing::info!(tls = plain, error = %first, "Connecting to the server with another TLS mode");
                 self.plain.store(!plain, Ordering::Relaxed);
                 Ok(connection)
             }
-            // With the other way being impossible, too, only people can help.
-            Err(second) if is_about_tls(&first) || is_about_tls(&second) => {
+            // Neither mode works, so an operator must act.
+            Err(second) if is_tls_error(&first) || is_tls_error(&second) => {
                 let (tls, without) = if plain { (second, first) } else { (first, second) };
                 let detail = format!(
                     "cannot connect with TLS ({tls}) or without ({}): give the server an X.509 version 3 certificate and \
@@ -181,8 +188,8 @@ impl Target {
     }
 }
 
-/// Whether a server answered, and TLS was not to be had. (The connection's own errors are of other kinds.)
-fn is_about_tls(error: &sqlx::Error) -> bool {
+/// Whether the server responded, but TLS could not be established. Network errors have other kinds.
+fn is_tls_error(error: &sqlx::Error) -> bool {
     match error {
         sqlx::Error::Tls(_) => true,
         sqlx::Error::Io(io) => io.kind() == io::ErrorKind::InvalidData,

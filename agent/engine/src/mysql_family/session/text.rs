@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-/// `text` as an SQL literal, quotes included. Right under any `sql_mode` but `NO_BACKSLASH_ESCAPES`, which every session
-/// switches off.
+/// `text` as a quoted SQL literal. Correct under any `sql_mode` except `NO_BACKSLASH_ESCAPES`, which every session disables.
 pub(crate) fn literal(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('\'');
@@ -12,7 +11,7 @@ pub(crate) fn literal(text: &str) -> String {
             '\'' => quoted.push_str("''"),
             '\\' => quoted.push_str("\\\\"),
             '\0' => quoted.push_str("\\0"),
-            // `--init-file` takes a statement a line.
+            // `--init-file` takes one statement per line.
             '\n' => quoted.push_str("\\n"),
             other => quoted.push(other),
         }
@@ -26,7 +25,7 @@ pub(crate) fn identifier(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
-/// `wait` as the time-out of a function that waits for GTIDs. Never zero: MySQL would wait for ever.
+/// `wait` as the timeout of a function that waits for GTIDs. Never zero, with which MySQL would wait forever.
 pub(crate) fn seconds(wait: Duration) -> String {
     format!("{:.3}", wait.as_secs_f64().max(0.001))
 }
@@ -36,14 +35,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_literal_ends_where_it_should() {
+    fn literals_and_identifiers_are_escaped() {
         assert_eq!(literal(r"it's a \ trap"), r"'it''s a \\ trap'");
         assert_eq!(literal("a line\n"), r"'a line\n'");
         assert_eq!(identifier("a`b"), "`a``b`");
     }
 
     #[test]
-    fn a_wait_with_no_time_left_is_not_one_for_ever() {
+    fn zero_timeout_is_rounded_up() {
         assert_eq!(seconds(Duration::ZERO), "0.001");
         assert_eq!(seconds(Duration::from_micros(400)), "0.001");
         assert_eq!(seconds(Duration::from_millis(2500)), "2.500");

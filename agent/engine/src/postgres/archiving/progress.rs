@@ -6,51 +6,47 @@ use regent_core::position::Lsn;
 
 use super::super::session::Row;
 
-/// Files that are offered at once: new WAL gets its turn in between.
-pub(super) const BATCH: usize = 32;
+/// The number of files enqueued at once. New WAL is archived between batches.
+pub(super) const BATCH_SIZE: usize = 32;
 
-/// Where nothing is known, the histories of so many timelines before the primary's are offered.
-const UNKNOWN: u32 = 8;
+/// Without saved progress, the history files of this many earlier timelines are enqueued.
+const LOOKBACK_TIMELINES: u32 = 8;
 
-/// What the archive has for certain.
+/// The files that are confirmed as archived.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ArchiveProgress {
-    /// The histories up to this timeline.
+    /// History files up to this timeline.
     pub(super) timeline: u32,
     /// The segments up to this one.
     pub(super) segment: Option<String>,
 }
 
-/// What the server says.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ArchiverStatus {
-    /// The timeline of a primary.
-    pub(super) own: Option<u32>,
-    pub(super) known: Option<ArchiveProgress>,
-    /// The file that was archived last.
-    pub(super) newest: String,
-    /// Files that were archived, attempts that failed.
+    /// `None` on a standby.
+    pub(super) timeline: Option<u32>,
+    pub(super) confirmed: Option<ArchiveProgress>,
+    pub(super) last_archived: String,
+    /// The counters of `pg_stat_archiver`.
     pub(super) archived: u64,
     pub(super) failed: u64,
     /// The file of the newest attempt, if that failed.
     pub(super) failing: Option<String>,
-    /// What the archive may lack, and what is known once it has that.
+    /// Files that the archive may lack.
     pub(super) gap: Vec<String>,
-    pub(super) then: ArchiveProgress,
-    /// Those of the files in question that wait for the archiver.
+    pub(super) after_gap: ArchiveProgress,
+    /// The files of `gap` and `failing` that are queued for the archiver.
     pub(super) ready: BTreeSet<String>,
 }
 
-// === impl ArchiveProgress ===
-
 impl ArchiveProgress {
-    /// `TIMELINE SEGMENT@DATABASE`.
-    pub(super) fn read(text: &str) -> Option<Self> {
+    /// Parses `TIMELINE SEGMENT@SYSTEM_ID`.
+    pub(super) fn parse(text: &str) -> Option<Self> {
         let (timeline, segment) = text.split_once('@')?.0.split_once(' ')?;
         Some(Self { timeline: timeline.parse().ok()?, segment: Some(segment.to_owned()).filter(|segment| segment.len() == 24) })
     }
 
-    /// Bound to this database: a dump takes settings of roles elsewhere.
+    /// SQL that saves the progress. It includes the system identifier, because a dump carries role settings to other clusters.
     pub(super) fn sql(&self) -> String {
         format!(
             "DO $regent$ BEGIN EXECUTE format('ALTER ROLE regent SET regent.archived = %L', \
@@ -61,14 +57,12 @@ impl ArchiveProgress {
     }
 }
 
-// === impl ArchiverStatus ===
-
 impl ArchiverStatus {
-    pub(super) fn read(row: &Row) -> Self {
+    pub(super) fn from_row(row: &Row) -> Self {
         Self {
-            own: row.optional("timeline").and_then(|text| u32::from_str_radix(text, 16).ok()),
-            known: ArchiveProgress::read(row.text("known")),
-            newest: row.text("newest").to_owned(),
+            timeline: row.optional("timeline").and_then(|text| u32::from_str_radix(text, 16).ok()),
+            confirmed: ArchiveProgress::parse(row.text("known")),
+            last_archived: row.text("newest").to_owned(),
             archived: row.parse("archived").unwrap_or_default(),
             failed: row.parse("failed").unwrap_or_default(),
             failing: row.optional("failing").map(str::to_owned),
@@ -76,28 +70,28 @@ impl ArchiverStatus {
         }
     }
 
-    /// What the predecessors of timeline `own` may have left undone. `size`: of a segment, bytes.
-    pub(super) fn find_gap(&mut self, own: u32, ancestors: &[(u32, Lsn)], size: u64) {
-        let unknown = ArchiveProgress { timeline: own.saturating_sub(UNKNOWN).max(1), segment: None };
-        let known = self.known.clone().filter(|known| known.timeline <= own).unwrap_or(unknown);
-        let segments = known.segment.iter().flat_map(|newest| segments_after(newest, ancestors, size));
-        let histories = (known.timeline + 1..=own).map(|timeline| (format!("{timeline:08X}.history"), Some(timeline)));
-        let mut all = histories.chain(segments.map(|segment| (segment, None)));
-        self.then = known.clone();
-        for (name, timeline) in all.by_ref().take(BATCH) {
+    /// Finds the files that the primaries before timeline `current` may not have archived. `size` is the segment size in bytes.
+    pub(super) fn find_gap(&mut self, current: u32, ancestors: &[(u32, Lsn)], size: u64) {
+        let fallback = ArchiveProgress { timeline: current.saturating_sub(LOOKBACK_TIMELINES).max(1), segment: None };
+        let confirmed = self.confirmed.clone().filter(|confirmed| confirmed.timeline <= current).unwrap_or(fallback);
+        let segments = confirmed.segment.iter().flat_map(|newest| segments_after(newest, ancestors, size));
+        let histories = (confirmed.timeline + 1..=current).map(|timeline| (format!("{timeline:08X}.history"), Some(timeline)));
+        let mut files = histories.chain(segments.map(|segment| (segment, None)));
+        self.after_gap = confirmed.clone();
+        for (name, timeline) in files.by_ref().take(BATCH_SIZE) {
             match timeline {
-                // The own one stands for everything.
-                Some(timeline) => self.then.timeline = timeline.min(own - 1),
-                None => self.then.segment = Some(name.clone()),
+                // Confirming the current timeline would mean that the whole gap is closed.
+                Some(timeline) => self.after_gap.timeline = timeline.min(current - 1),
+                None => self.after_gap.segment = Some(name.clone()),
             }
             self.gap.push(name);
         }
-        if all.next().is_none() {
-            self.then.timeline = own;
+        if files.next().is_none() {
+            self.after_gap.timeline = current;
         }
-        // The next primary shall know where this one began, whatever becomes of its archiver.
-        if self.then.segment.is_none() {
-            self.then.segment =
+        // The next primary must know where this timeline began, even if this archiver fails.
+        if self.after_gap.segment.is_none() {
+            self.after_gap.segment =
                 ancestors.last().and_then(|(parent, end)| Some(segment(*parent, (end.0 / size).checked_sub(1)?, size)));
         }
     }
@@ -108,14 +102,14 @@ fn segment(timeline: u32, number: u64, size: u64) -> String {
     format!("{timeline:08X}{:08X}{:08X}", number / per_file, number % per_file)
 }
 
-/// The segments that follow `newest` up to where the newest of the `ancestors` was left, each by the name under which it is whole.
+/// The segments after `newest` up to the last fork in `ancestors`, each named by the timeline on which it is complete.
 fn segments_after(newest: &str, ancestors: &[(u32, Lsn)], size: u64) -> Vec<String> {
     let per_file = (1_u64 << 32) / size;
-    let half = |from: usize| newest.get(from..from + 8).and_then(|digits| u64::from_str_radix(digits, 16).ok());
-    let (Some(high), Some(low), Some((_, end))) = (half(8), half(16), ancestors.last()) else { return Vec::new() };
+    let hex_at = |from: usize| newest.get(from..from + 8).and_then(|digits| u64::from_str_radix(digits, 16).ok());
+    let (Some(high), Some(low), Some((_, end))) = (hex_at(8), hex_at(16), ancestors.last()) else { return Vec::new() };
     let name = |number: u64| {
-        let whole = ancestors.iter().find(|(_, fork)| fork.0 >= (number + 1) * size);
-        whole.map(|(timeline, _)| segment(*timeline, number, size))
+        let complete = ancestors.iter().find(|(_, fork)| fork.0 >= (number + 1) * size);
+        complete.map(|(timeline, _)| segment(*timeline, number, size))
     };
     (high * per_file + low + 1..end.0 / size).filter_map(name).collect()
 }

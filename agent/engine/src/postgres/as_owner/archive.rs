@@ -10,9 +10,9 @@ use super::{OwnerLogin, drop_roles};
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
 use crate::postgres::directory::run_tool;
-use crate::postgres::session::{Call, Lease, Target, literal};
+use crate::postgres::session::{Call, SessionGuard, Target, literal};
 
-const DOING: &str = "load the dump";
+const ACTION: &str = "load the dump";
 /// The list must fit one request to the supervisor.
 const ENTRIES_PER_JOB: usize = 50_000;
 
@@ -37,7 +37,7 @@ const OWNERS: &str = "\
     WHERE objid >= 16384";
 
 /// A fingerprint of the names of objects. A condition on `owner` follows.
-const NAMES: &str = "SELECT sum(hashtextextended(concat(oid, ' ', name) COLLATE \"C\", 0))::text AS fingerprint FROM ( \
+const NAMES_FINGERPRINT: &str = "SELECT sum(hashtextextended(concat(oid, ' ', name) COLLATE \"C\", 0))::text AS fingerprint FROM ( \
     SELECT oid, oid::regclass::text, relowner FROM pg_class UNION ALL SELECT oid, oid::regprocedure::text, proowner FROM pg_proc \
     UNION ALL SELECT oid, oid::regtype::text, typowner FROM pg_type) o (oid, name, owner) WHERE oid >= 16384 AND";
 
@@ -47,7 +47,7 @@ pub(crate) struct Archive<'a> {
     run_dir: &'a Path,
     pub(crate) file: String,
     /// For one run of `pg_restore`.
-    limit: Duration,
+    timeout: Duration,
     pub(crate) toc: Toc,
     /// More arguments for `pg_restore`.
     pub(crate) options: Vec<String>,
@@ -65,15 +65,15 @@ impl<'a> Archive<'a> {
     /// Lists `file`. Only the server's user may read the result, so `local`, a superuser session on that host, fetches it.
     pub(crate) async fn open(
         (host, run_dir): (&'a dyn Host, &'a Path),
-        local: &mut Lease<'_>,
+        local: &mut SessionGuard<'_>,
         file: String,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Self, EngineError> {
         let listing = format!("{file}.toc");
         let args = ["--list", "--verbose", "--file", &listing, &file].map(str::to_owned).into();
-        run_tool(host, DOING, Tool::PgRestore, args, Vec::new(), Vec::new(), limit).await?;
+        run_tool(host, ACTION, Tool::PgRestore, args, Vec::new(), Vec::new(), timeout).await?;
         let row = local.row(&format!("SELECT encode(pg_read_binary_file({}), 'escape') AS toc", literal(&listing))).await?;
-        Ok(Self { host, run_dir, file, limit, toc: Toc::parse(row.text("toc")), options: Vec::new() })
+        Ok(Self { host, run_dir, file, timeout, toc: Toc::parse(row.text("toc")), options: Vec::new() })
     }
 
     /// The file for `--use-list`.
@@ -83,14 +83,14 @@ impl<'a> Archive<'a> {
     }
 
     /// Creates the archive's database, empty. `source` is a session in the database that was dumped.
-    pub(crate) async fn create_database(&self, source: &mut Lease<'_>, admin: &Target) -> Result<(), EngineError> {
+    pub(crate) async fn create_database(&self, source: &mut SessionGuard<'_>, admin: &Target) -> Result<(), EngineError> {
         self.run(admin, &source.default_options().await?, "--create", &self.toc.database()).await
     }
 
     /// Restores `entries`. `source` is a session in the database that was dumped.
     pub(crate) async fn restore(
         &self,
-        source: &mut Lease<'_>,
+        source: &mut SessionGuard<'_>,
         to: &RestoreTarget,
         entries: &[&Entry],
     ) -> Result<(), EngineError> {
@@ -102,7 +102,7 @@ impl<'a> Archive<'a> {
             let id = ["classid", "objid"].map(|column| row.parse(column).unwrap_or(0)).into();
             owners.entry(id).or_default().push(row.optional("owner").map(str::to_owned));
         }
-        let unknown = |entry| EngineError::new(DOING, Fault::Refused, format!("{entry} was dropped during the dump"));
+        let unknown = |entry| EngineError::new(ACTION, Fault::Refused, format!("{entry} was dropped during the dump"));
         let mut admin = to.admin.connect(source.call()).await?;
         for batch in self.toc.batches(entries, &owners).map_err(unknown)? {
             if batch.owners.is_empty() {
@@ -116,26 +116,26 @@ impl<'a> Archive<'a> {
 
     async fn restore_as_owner(
         &self,
-        source: &mut Lease<'_>,
-        admin: &mut Lease<'_>,
+        source: &mut SessionGuard<'_>,
+        admin: &mut SessionGuard<'_>,
         to: &RestoreTarget,
         batch: &Batch<'_>,
     ) -> Result<(), EngineError> {
         let owners = batch.owners.iter().map(|owner| literal(owner)).collect::<Vec<_>>().join(", ");
-        let of_others = format!("{NAMES} pg_get_userbyid(owner) NOT IN ({owners}, 'pg_database_owner')");
+        let of_others = format!("{NAMES_FINGERPRINT} pg_get_userbyid(owner) NOT IN ({owners}, 'pg_database_owner')");
         let before = if to.is_live { None } else { Some(admin.row(&of_others).await?) };
         let options = admin.default_options().await?;
         let objects = batch.entries.iter().flat_map(|entry| self.toc.objects(entry)).collect();
         let login = OwnerLogin::create(source, admin, &batch.owners, &objects).await?;
         let restored = self.run(&to.admin.unprivileged(&login.name, &login.password), &options, to.mode(), &batch.entries).await;
-        let dropped = drop_roles(&to.admin, Call::new(DOING, self.limit), &format!("^{}$", login.name)).await;
+        let dropped = drop_roles(&to.admin, Call::new(ACTION, self.timeout), &format!("^{}$", login.name)).await;
         restored.and(dropped).map_err(|error| error.about(format!("with the privileges of {owners}")))?;
         // The owner of a schema can replace any object in it. A later batch would then run that owner's code as another role.
         if let Some(before) = before
             && admin.row(&of_others).await?.text("fingerprint") != before.text("fingerprint")
         {
-            let why = format!("a function of {owners} dropped or renamed another role's object during the load");
-            return Err(EngineError::new(DOING, Fault::Refused, why));
+            let reason = format!("a function of {owners} dropped or renamed another role's object during the load");
+            return Err(EngineError::new(ACTION, Fault::Refused, reason));
         }
         Ok(())
     }
@@ -147,7 +147,7 @@ impl<'a> Archive<'a> {
             // PGDATABASE names the database, because this argument would be read as a connection string.
             let args = ["--no-password", "--dbname=application_name=regent", "--exit-on-error", mode, &use_list, &self.file];
             let args = args.into_iter().filter(|arg| !arg.is_empty()).map(str::to_owned).chain(self.options.iter().cloned());
-            run_tool(self.host, DOING, Tool::PgRestore, args.collect(), env, vec![list, password], self.limit).await?;
+            run_tool(self.host, ACTION, Tool::PgRestore, args.collect(), env, vec![list, password], self.timeout).await?;
         }
         Ok(())
     }

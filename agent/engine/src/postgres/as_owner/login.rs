@@ -5,19 +5,19 @@ use std::collections::BTreeSet;
 use super::Ids;
 use crate::config::Secret;
 use crate::error::EngineError;
-use crate::postgres::session::{Call, Lease, Row, Target, identifier, literal};
-use crate::user_accounts::untold_password;
+use crate::postgres::session::{Call, Row, SessionGuard, Target, identifier, literal};
+use crate::user_accounts::random_password;
 
 /// The prefix of the logins that load a dump.
-pub(crate) const LOADER: &str = "regent_load_";
+pub(crate) const LOADER_PREFIX: &str = "regent_load_";
 
 /// `pg_hba.conf` admits the members of this role from the local host only.
 const CREATE_GROUP: &str = "DO $$ BEGIN IF to_regrole('regent_loaders') IS NULL THEN CREATE ROLE regent_loaders; END IF; END $$";
 
-/// What creating the objects in `wanted` takes. An owner may lack it, for example if a DBA created them.
+/// The privileges needed to create the objects in `wanted`. An owner may lack them, for example if a DBA created the objects.
 ///
 /// Any user can depend on any object through an OID literal. So only those dependencies count that needed the privilege.
-const NEEDS: &str = "\
+const NEEDED_PRIVILEGES: &str = "\
     , parts (classid, objid) AS (TABLE wanted UNION SELECT d.classid, d.objid FROM pg_depend d \
         JOIN wanted w ON (refclassid, refobjid) = (w.classid, w.objid) WHERE deptype IN ('a', 'i')), \
     used (classid, objid) AS (TABLE wanted UNION SELECT refclassid, refobjid FROM pg_depend JOIN parts USING (classid, objid) \
@@ -40,7 +40,7 @@ const NEEDS: &str = "\
 /// Grants `login` each of `needs` that one of `owners` lacks.
 ///
 /// `ALTER … OWNER TO` also checks that the owner may create in the schema. The login grants that, so the grant ends with the login.
-const LEND: &str = "FOR need IN SELECT * FROM json_to_recordset(needs) n (privilege text, kind text, name text), unnest(owners) who \
+const GRANT_MISSING: &str = "FOR need IN SELECT * FROM json_to_recordset(needs) n (privilege text, kind text, name text), unnest(owners) who \
     LOOP BEGIN \
         EXECUTE format('SELECT has_%s_privilege($1, $2, $3)', need.kind) INTO has USING need.who, \
             CASE WHEN need.kind IN ('table', 'function') THEN need.name ELSE (parse_ident(need.name))[1] END, need.privilege; \
@@ -57,10 +57,10 @@ const SKIP_EVENT_TRIGGERS: &str = "IF current_setting('event_triggers', true) IS
     ELSIF EXISTS (SELECT FROM pg_event_trigger) THEN \
         EXECUTE format('ALTER ROLE %I SET session_replication_role = replica', login); END IF;";
 
-const NOTE_CREATOR: &str = "EXECUTE format('COMMENT ON ROLE %I IS %L', login, 'for backend ' || pg_backend_pid());";
+const RECORD_CREATOR: &str = "EXECUTE format('COMMENT ON ROLE %I IS %L', login, 'for backend ' || pg_backend_pid());";
 
 /// The logins of killed loads, as a pattern for [`drop_roles`]. The session that creates a login lasts as long as its load.
-pub(crate) const ABANDONED: &str = "SELECT string_agg('^' || rolname || '$', '|') FROM pg_roles r \
+pub(crate) const ABANDONED_LOGINS: &str = "SELECT string_agg('^' || rolname || '$', '|') FROM pg_roles r \
     WHERE rolname ~ '^regent_load_[0-9a-f]{8}$' AND NOT pg_is_in_recovery() AND NOT EXISTS (SELECT FROM pg_stat_activity \
         WHERE usename = session_user AND 'for backend ' || pid = shobj_description(r.oid, 'pg_authid'))";
 
@@ -72,19 +72,19 @@ pub(crate) struct OwnerLogin {
 impl OwnerLogin {
     /// Creates a login in `admin`'s database that can restore `objects` of `source`. [`drop_roles`] removes it.
     pub(crate) async fn create(
-        source: &mut Lease<'_>,
-        admin: &mut Lease<'_>,
+        source: &mut SessionGuard<'_>,
+        admin: &mut SessionGuard<'_>,
         owners: &BTreeSet<String>,
         objects: &Ids,
     ) -> Result<Self, EngineError> {
         let wanted: String = objects.iter().map(|(catalog, oid)| format!("({catalog}::oid, {oid}::oid), ")).collect();
         let wanted = wanted.trim_end_matches(", ");
-        let needs = source.row(&format!("WITH wanted (classid, objid) AS (VALUES {wanted}) {NEEDS}")).await?;
+        let needs = source.row(&format!("WITH wanted (classid, objid) AS (VALUES {wanted}) {NEEDED_PRIVILEGES}")).await?;
         // A role that cannot be dropped must not block the next restore.
-        let (name, password) = (format!("{LOADER}{}", &untold_password().reveal()[..8]), untold_password());
+        let (name, password) = (format!("{LOADER_PREFIX}{}", &random_password().reveal()[..8]), random_password());
         let prepare = format!(
             "DECLARE login name := '{name}'; owners name[] := ARRAY[{}]; needs json := {}; need record; has boolean; \
-             BEGIN {LEND} {SKIP_EVENT_TRIGGERS} {NOTE_CREATOR} END",
+             BEGIN {GRANT_MISSING} {SKIP_EVENT_TRIGGERS} {RECORD_CREATOR} END",
             owners.iter().map(|owner| literal(owner)).collect::<Vec<_>>().join(", "),
             literal(needs.text("needs"))
         );
@@ -111,18 +111,18 @@ pub(crate) async fn drop_roles(admin: &Target, call: Call, pattern: &str) -> Res
          AS groups FROM pg_roles r WHERE rolname ~ {}",
         literal(pattern)
     );
-    let (mut session, mut all) = (admin.connect(call).await?, Ok(()));
+    let (mut session, mut result) = (admin.connect(call).await?, Ok(()));
     for role in session.rows(&roles).await? {
-        all = all.and(drop_role(admin, &mut session, &role).await);
+        result = result.and(drop_role(admin, &mut session, &role).await);
     }
-    all
+    result
 }
 
-async fn drop_role(admin: &Target, session: &mut Lease<'_>, role: &Row) -> Result<(), EngineError> {
+async fn drop_role(admin: &Target, session: &mut SessionGuard<'_>, role: &Row) -> Result<(), EngineError> {
     let (oid, name) = (role.text("oid"), identifier(role.text("rolname")));
     // A revocation cascades only if the role has the privilege through no other role.
-    let leave = role.optional("groups").map(|groups| format!("REVOKE {groups} FROM {name}")).unwrap_or_default();
-    session.run(&format!("ALTER ROLE {name} NOLOGIN; {leave}")).await?;
+    let revoke = role.optional("groups").map(|groups| format!("REVOKE {groups} FROM {name}")).unwrap_or_default();
+    session.run(&format!("ALTER ROLE {name} NOLOGIN; {revoke}")).await?;
     session.run(&format!("SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usesysid = '{oid}'")).await?;
     let databases =
         format!("SELECT datname FROM pg_database WHERE oid IN (SELECT dbid FROM pg_shdepend WHERE refobjid = '{oid}')");

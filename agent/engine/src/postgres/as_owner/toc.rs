@@ -14,7 +14,7 @@ const DATABASES: u32 = 1262;
 /// The catalogs of types, functions, relations, defaults, constraints, rules, triggers, policies and statistics.
 const WITH_EXPRESSIONS: [u32; 9] = [1247, 1255, RELATIONS, 2604, 2606, 2618, 2620, 3256, 3381];
 /// No definition depends on these, and none runs code as the caller. They come last, which saves changes of role.
-const LAST: [&str; 8] = [
+const DEFERRED_KINDS: [&str; 8] = [
     "COMMENT ",
     "DEFAULT ACL ",
     "EVENT TRIGGER ",
@@ -102,7 +102,7 @@ impl Toc {
         for &entry in entries {
             if entry.is_acl() {
                 privileges.push(entry);
-            } else if !WITH_EXPRESSIONS.contains(&entry.id.0) && LAST.iter().any(|kind| entry.text.starts_with(kind)) {
+            } else if !WITH_EXPRESSIONS.contains(&entry.id.0) && DEFERRED_KINDS.iter().any(|kind| entry.text.starts_with(kind)) {
                 last.push(entry);
             } else {
                 let roles = self.roles(entry, owners).ok_or(entry.text.as_str())?;
@@ -157,18 +157,19 @@ mod tests {
     }
 
     #[test]
-    fn an_object_comes_with_its_privileges_and_without_its_users() {
+    fn selection_includes_privileges_but_not_dependents() {
         assert_eq!(numbers(&Toc::parse(LISTING).select(&Ids::from([(1255, 20001)]))), [1, 2]);
     }
 
     #[test]
-    fn the_catalog_names_the_owner_and_privileges_precede_the_next_owner() {
+    fn batches_use_catalog_owners_and_restore_acls_between_owners() {
         let toc = Toc::parse(LISTING);
         let owners = [((1255, 20001), "ops"), ((RELATIONS, 20002), "app"), ((RELATIONS, 20003), "app")];
         let mut owners: Owners = owners.map(|(id, name)| (id, vec![Some(name.to_owned())])).into();
         let batches = toc.batches(&toc.all(), &owners).unwrap();
-        let shown: Vec<String> = batches.iter().map(|batch| format!("{:?}{:?}", batch.owners, numbers(&batch.entries))).collect();
-        assert_eq!(shown, [r#"{"ops"}[1]"#, "{}[2]", r#"{"app"}[3, 5]"#, "{}[4]"]);
+        let summary: Vec<String> =
+            batches.iter().map(|batch| format!("{:?}{:?}", batch.owners, numbers(&batch.entries))).collect();
+        assert_eq!(summary, [r#"{"ops"}[1]"#, "{}[2]", r#"{"app"}[3, 5]"#, "{}[4]"]);
 
         owners.remove(&(RELATIONS, 20003));
         assert_eq!(toc.batches(&toc.all(), &owners).unwrap_err(), "TABLE DATA public u app");

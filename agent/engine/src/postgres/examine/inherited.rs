@@ -8,9 +8,9 @@ use regent_supervisor::protocol::FileContent;
 
 use super::super::settings::setting;
 use super::facts::{CERTIFICATES, Facts};
-use crate::examine::is_taken;
+use crate::examine::is_managed;
 
-/// Regent gives the server these on its command line, where no file beats them.
+/// Regent passes these on the command line, which overrides every file.
 const ON_COMMAND_LINE: [&str; 6] = [
     "archive_cleanup_command",
     "idle_replication_slot_timeout",
@@ -20,8 +20,8 @@ const ON_COMMAND_LINE: [&str; 6] = [
     "sync_replication_slots",
 ];
 
-/// Of the collector of logs, which does not run, and of the old place.
-const LEFT: [&str; 8] = [
+/// Parameters of the logging collector, which is off, and paths of the old installation.
+const DROPPED: [&str; 8] = [
     "log_directory",
     "log_file_mode",
     "log_filename",
@@ -32,35 +32,35 @@ const LEFT: [&str; 8] = [
     "stats_temp_directory",
 ];
 
-/// Server settings, and the file.
+/// Returns the server settings and the new `postgresql.conf`.
 pub(super) fn settings(facts: &Facts) -> (BTreeMap<String, String>, FileContent) {
-    // The last one of a name counts.
+    // The last value of a name wins.
     let all: BTreeMap<&str, &str> = facts.settings.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-    let (mut given, mut lines) =
+    let (mut args, mut lines) =
         (BTreeMap::new(), vec!["# People's settings, as the server had them when it was adopted.".to_owned()]);
     for (name, value) in all {
-        if is_taken(EngineKind::Postgres, name) || LEFT.contains(&name) {
+        if is_managed(EngineKind::Postgres, name) || DROPPED.contains(&name) {
             continue;
         }
         if ON_COMMAND_LINE.contains(&name) {
-            given.insert(name.to_owned(), value.to_owned());
+            args.insert(name.to_owned(), value.to_owned());
             continue;
         }
         let copied = facts.certificates.iter().any(|(copied, _)| copied == name);
-        let value = if copied { own_name(name) } else { value.to_owned() };
+        let value = if copied { adopted_name(name) } else { value.to_owned() };
         lines.push(setting(name, &value.replace('\\', "\\\\")));
     }
-    // Their defaults are names in the data directory; a path that the server was built with is none.
-    (given, FileContent { path: "postgresql.conf".into(), text: lines.join("\n") + "\n" })
+    // The TLS files default to names in the data directory, never to a compiled-in path.
+    (args, FileContent { path: "postgresql.conf".into(), text: lines.join("\n") + "\n" })
 }
 
-/// Certificates go to all members with the data: a server whose file is missing does not start.
+/// Certificates are cloned to all members with the data, because a server does not start without them.
 pub(super) fn certificates(facts: &Facts) -> Vec<FileContent> {
     debug_assert!(facts.certificates.iter().all(|(name, _)| CERTIFICATES.contains(&name.as_str())));
-    facts.certificates.iter().map(|(name, text)| FileContent { path: own_name(name).into(), text: text.clone() }).collect()
+    facts.certificates.iter().map(|(name, text)| FileContent { path: adopted_name(name).into(), text: text.clone() }).collect()
 }
 
-fn own_name(name: &str) -> String {
+fn adopted_name(name: &str) -> String {
     format!("adopted-{}.pem", name.trim_end_matches("_file").replace('_', "-"))
 }
 
@@ -74,8 +74,8 @@ mod tests {
     }
 
     #[test]
-    fn the_last_setting_of_a_name_counts_and_owned_ones_stay_out() {
-        let (given, file) = settings(&facts(&[
+    fn last_value_wins_and_managed_parameters_are_dropped() {
+        let (args, file) = settings(&facts(&[
             ("work_mem", "4MB"),
             ("port", "5432"),
             ("work_mem", "64MB"),
@@ -84,11 +84,11 @@ mod tests {
         ]));
         let lines: Vec<&str> = file.text.lines().skip(1).collect();
         assert_eq!(lines, [r#"search_path = '"$user", it''s'"#, "work_mem = '64MB'"]);
-        assert_eq!(given.into_iter().collect::<Vec<_>>(), [("shared_buffers".to_owned(), "1GB".to_owned())]);
+        assert_eq!(args.into_iter().collect::<Vec<_>>(), [("shared_buffers".to_owned(), "1GB".to_owned())]);
     }
 
     #[test]
-    fn certificates_that_lie_elsewhere_go_with_the_data() {
+    fn external_certificates_are_copied_into_the_data_directory() {
         let pem = ("ssl_cert_file".to_owned(), "PEM".to_owned());
         let old = Facts { certificates: vec![pem], ..facts(&[("ssl_cert_file", "/etc/ssl/a.pem"), ("ssl_key_file", "k.pem")]) };
         let (_, file) = settings(&old);

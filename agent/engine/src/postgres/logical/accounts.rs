@@ -3,19 +3,19 @@
 
 use std::collections::BTreeSet;
 
-use regent_core::logical::Note;
+use regent_core::logical::MigrationRecord;
 
-use super::super::session::{Call, Lease, identifier, literal};
-use super::{CONTROL, HOME, Logical};
+use super::super::session::{Call, SessionGuard, identifier, literal};
+use super::{CONTROL_DB, DEFAULT_DB, LogicalMigration};
 use crate::error::EngineError;
 
-/// What is so, in the order in which it can be made so.
+/// A property of a role or database, with the statements that set and undo it. The sort order is a valid execution order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Fact {
+struct Property {
     kind: Kind,
-    /// Whom it is about; empty: a database.
+    /// Empty for a property of a database.
     role: String,
-    make: String,
+    apply: String,
     undo: String,
 }
 
@@ -28,10 +28,10 @@ enum Kind {
     Other,
 }
 
-const PEOPLE: &str = "WITH people AS (SELECT * FROM pg_roles WHERE rolname !~ '^(pg_|regent(_|$))')";
+const USER_ROLES: &str = "WITH people AS (SELECT * FROM pg_roles WHERE rolname !~ '^(pg_|regent(_|$))')";
 
-/// Options of a membership are said only where they are not the usual ones: older servers know none.
-const FACTS: &str = "SELECT 'role' AS kind, rolname::text AS role, format('CREATE ROLE %I', rolname) AS make, '' AS undo FROM people \
+/// Membership options are emitted only if they differ from the default, because older servers have none.
+const PROPERTIES: &str = "SELECT 'role' AS kind, rolname::text AS role, format('CREATE ROLE %I', rolname) AS make, '' AS undo FROM people \
     UNION ALL SELECT CASE WHEN rolsuper THEN 'superuser' ELSE 'ordinary' END, rolname, format('ALTER ROLE %I %s CONNECTION LIMIT %s', rolname, \
       (SELECT string_agg(CASE WHEN has THEN word ELSE 'NO' || word END, ' ' ORDER BY word COLLATE \"C\") FROM (VALUES (rolsuper, 'SUPERUSER'), \
        (rolinherit, 'INHERIT'), (rolcreaterole, 'CREATEROLE'), (rolcreatedb, 'CREATEDB'), (rolcanlogin, 'LOGIN'), \
@@ -61,67 +61,72 @@ const PARAMETER_GRANTS: &str = "SELECT coalesce(rolname::text, '') AS role, form
     parname, coalesce(quote_ident(rolname), 'PUBLIC'), CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END) AS make \
     FROM pg_parameter_acl, aclexplode(paracl) LEFT JOIN people p ON p.oid = grantee WHERE grantee = 0 OR p.oid IS NOT NULL";
 
-/// What sessions begin with, but for the one that is the move's.
+/// Per-role and per-database session defaults, except the migration's own read-only default.
 const SETTINGS: &str = "SELECT coalesce(p.rolname::text, '') AS role, d.datname::text AS database, setting FROM pg_db_role_setting s \
     LEFT JOIN people p ON p.oid = s.setrole LEFT JOIN moved d ON d.oid = s.setdatabase, unnest(s.setconfig) setting \
     WHERE (s.setrole = 0 OR p.oid IS NOT NULL) AND (s.setdatabase = 0 OR d.oid IS NOT NULL) \
     AND NOT (s.setrole = 0 AND s.setdatabase = 0 AND setting LIKE 'default_transaction_read_only=%')";
 
-/// Settings whose parts a server quotes by itself.
-const LISTS: [&str; 4] = ["search_path", "temp_tablespaces", "session_preload_libraries", "local_preload_libraries"];
+/// List parameters, whose elements the server quotes itself.
+const LIST_SETTINGS: [&str; 4] = ["search_path", "temp_tablespaces", "session_preload_libraries", "local_preload_libraries"];
 
-// === impl Logical ===
-
-impl Logical {
-    /// Makes the roles here as they are there, and the databases of the `note` that have a copy, and the one that is getting it.
-    pub(super) async fn mirror_accounts(&self, note: &Note, next: Option<&str>, call: Call) -> Result<(), EngineError> {
-        let copied = note.copies.iter().filter(|(_, print)| print.is_some()).map(|(name, _)| name.as_str());
+impl LogicalMigration {
+    /// Copies the source's roles, and the properties of the databases that are already copied and of `next`.
+    pub(super) async fn mirror_accounts(
+        &self,
+        state: &MigrationRecord,
+        next: Option<&str>,
+        call: Call,
+    ) -> Result<(), EngineError> {
+        let copied = state.copies.iter().filter(|(_, fingerprint)| fingerprint.is_some()).map(|(name, _)| name.as_str());
         let databases: Vec<String> = copied.chain(next).map(literal).collect();
-        let with = format!(
-            "{PEOPLE}, moved AS (SELECT * FROM pg_database WHERE datname = ANY (ARRAY[{}]::text[]))",
+        let cte = format!(
+            "{USER_ROLES}, moved AS (SELECT * FROM pg_database WHERE datname = ANY (ARRAY[{}]::text[]))",
             databases.join(", ")
         );
-        let (there, here) = (self.there(CONTROL), self.here(HOME));
-        let (mut there, mut here) = (there.connect(call).await?, here.connect(call).await?);
-        let reads_passwords = there.row("SELECT has_table_privilege('pg_authid', 'SELECT')::text AS may").await?.flag("may");
-        let theirs = facts(&mut there, &with, reads_passwords).await?;
-        // Another owner changes a database's rights, too.
+        let (source, local) = (self.source(CONTROL_DB), self.local(DEFAULT_DB));
+        let (mut source, mut local) = (source.connect(call).await?, local.connect(call).await?);
+        let reads_passwords = source.row("SELECT has_table_privilege('pg_authid', 'SELECT')::text AS may").await?.flag("may");
+        let desired = properties(&mut source, &cte, reads_passwords).await?;
+        // Two passes, because changing a database's owner also changes its privileges.
         for _ in 0..2 {
-            let ours = facts(&mut here, &with, reads_passwords).await?;
-            let mut steps = difference(&theirs, &ours, &note.own_roles);
-            let login = &self.place.login;
-            if !reads_passwords && !ours.iter().any(|fact| fact.role == *login) {
-                steps.push(format!("ALTER ROLE {} PASSWORD {}", identifier(login), literal(self.place.password.reveal())));
+            let current = properties(&mut local, &cte, reads_passwords).await?;
+            let mut steps = difference(&desired, &current, &state.own_roles);
+            let login = &self.endpoint.login;
+            if !reads_passwords && !current.iter().any(|property| property.role == *login) {
+                steps.push(format!("ALTER ROLE {} PASSWORD {}", identifier(login), literal(self.endpoint.password.reveal())));
             }
             if steps.is_empty() {
                 break;
             }
-            here.run(&steps.join("; ")).await?;
+            local.run(&steps.join("; ")).await?;
         }
         Ok(())
     }
 }
 
 /// A `psql` script that creates this server's roles. It leaves every role that exists already as it is.
-pub(in crate::postgres) async fn script(session: &mut Lease<'_>) -> Result<String, EngineError> {
+pub(in crate::postgres) async fn script(session: &mut SessionGuard<'_>) -> Result<String, EngineError> {
     // Regent's own roles come without any attribute, and only where objects can name them.
-    let named = "SELECT rolname::text AS role, format('CREATE ROLE %I', rolname) AS make FROM pg_roles WHERE rolname ~ '^regent(_|$)' \
+    let regent_sql = "SELECT rolname::text AS role, format('CREATE ROLE %I', rolname) AS make FROM pg_roles WHERE rolname ~ '^regent(_|$)' \
         AND (oid = 10 OR oid IN (SELECT refobjid FROM pg_shdepend UNION SELECT roleid FROM pg_auth_members))";
-    let own = session.rows(named).await?;
+    let regent = session.rows(regent_sql).await?;
     let has_parameters = !session.rows("SELECT WHERE to_regclass('pg_catalog.pg_parameter_acl') IS NOT NULL").await?.is_empty();
-    let parameters = if has_parameters { session.rows(&format!("{PEOPLE} {PARAMETER_GRANTS}")).await? } else { Vec::new() };
-    let facts = facts(session, &format!("{PEOPLE}, moved AS (SELECT * FROM pg_database WHERE false)"), true).await?;
-    let [own, parameters] = [&own, &parameters].map(|rows| rows.iter().map(|row| (row.text("role"), row.text("make"))));
-    let statements = own.chain(facts.iter().map(|fact| (fact.role.as_str(), fact.make.as_str()))).chain(parameters);
+    let parameters = if has_parameters { session.rows(&format!("{USER_ROLES} {PARAMETER_GRANTS}")).await? } else { Vec::new() };
+    let properties =
+        properties(session, &format!("{USER_ROLES}, moved AS (SELECT * FROM pg_database WHERE false)"), true).await?;
+    let [regent, parameters] = [&regent, &parameters].map(|rows| rows.iter().map(|row| (row.text("role"), row.text("make"))));
+    let statements =
+        regent.chain(properties.iter().map(|property| (property.role.as_str(), property.apply.as_str()))).chain(parameters);
     let if_new =
-        |(role, make)| format!("SELECT {} WHERE {} <> ALL (:'existing'::text[]) \\gexec\n", literal(make), literal(role));
+        |(role, apply)| format!("SELECT {} WHERE {} <> ALL (:'existing'::text[]) \\gexec\n", literal(apply), literal(role));
     Ok("SELECT array_agg(rolname) AS existing FROM pg_roles \\gset\n".to_owned() + &statements.map(if_new).collect::<String>())
 }
 
-async fn facts(session: &mut Lease<'_>, with: &str, passwords: bool) -> Result<BTreeSet<Fact>, EngineError> {
-    let more = if passwords { format!("UNION ALL {PASSWORDS}") } else { String::new() };
+async fn properties(session: &mut SessionGuard<'_>, cte: &str, passwords: bool) -> Result<BTreeSet<Property>, EngineError> {
+    let extra = if passwords { format!("UNION ALL {PASSWORDS}") } else { String::new() };
     let mut all = BTreeSet::new();
-    for row in session.rows(&format!("{with} {FACTS} {more}")).await? {
+    for row in session.rows(&format!("{cte} {PROPERTIES} {extra}")).await? {
         let kind = match row.text("kind") {
             "role" => Kind::Role,
             "superuser" => Kind::Superuser,
@@ -129,81 +134,88 @@ async fn facts(session: &mut Lease<'_>, with: &str, passwords: bool) -> Result<B
             "password" => Kind::Password,
             _ => Kind::Other,
         };
-        let [role, make, undo] = ["role", "make", "undo"].map(|column| row.text(column).to_owned());
-        all.insert(Fact { kind, role, make, undo });
+        let [role, apply, undo] = ["role", "make", "undo"].map(|column| row.text(column).to_owned());
+        all.insert(Property { kind, role, apply, undo });
     }
-    let settings = session.rows(&format!("{with} {SETTINGS}")).await?;
+    let settings = session.rows(&format!("{cte} {SETTINGS}")).await?;
     all.extend(settings.iter().filter_map(|row| setting(row.text("role"), row.optional("database"), row.text("setting"))));
     Ok(all)
 }
 
-/// Of `name=value`, as the catalogue has it. Any role can write its own, so none of it is taken as SQL.
-fn setting(role: &str, database: Option<&str>, text: &str) -> Option<Fact> {
+/// Converts a catalog entry `name=value`. Any role can write its own, so all of it is quoted.
+fn setting(role: &str, database: Option<&str>, text: &str) -> Option<Property> {
     let (name, value) = text.split_once('=')?;
-    let value = if LISTS.contains(&name) {
-        parts(value).iter().map(|part| literal(part)).collect::<Vec<_>>().join(", ")
+    let value = if LIST_SETTINGS.contains(&name) {
+        split_list(value).iter().map(|part| literal(part)).collect::<Vec<_>>().join(", ")
     } else {
         literal(value)
     };
-    let who = if role.is_empty() { "ALL".to_owned() } else { identifier(role) };
-    let place = database.map(|database| format!(" IN DATABASE {}", identifier(database))).unwrap_or_default();
-    let (alter, name) = (format!("ALTER ROLE {who}{place}"), identifier(name));
-    Some(Fact {
+    let target = if role.is_empty() { "ALL".to_owned() } else { identifier(role) };
+    let scope = database.map(|database| format!(" IN DATABASE {}", identifier(database))).unwrap_or_default();
+    let (alter, name) = (format!("ALTER ROLE {target}{scope}"), identifier(name));
+    Some(Property {
         kind: Kind::Other,
         role: role.to_owned(),
-        make: format!("{alter} SET {name} TO {value}"),
+        apply: format!("{alter} SET {name} TO {value}"),
         undo: format!("{alter} RESET {name}"),
     })
 }
 
-/// Of names that are parted by commas, and quoted where they need it.
-fn parts(list: &str) -> Vec<String> {
+/// Splits a comma-separated list of optionally quoted names.
+fn split_list(list: &str) -> Vec<String> {
     let mut is_quoted = false;
-    let is_end = |letter| {
+    let is_separator = |letter| {
         is_quoted ^= letter == '"';
         letter == ',' && !is_quoted
     };
-    let bare =
+    let unquote =
         |part: &str| part.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).map(|inner| inner.replace("\"\"", "\""));
-    list.split(is_end).map(str::trim).map(|part| bare(part).unwrap_or_else(|| part.to_owned())).collect()
+    list.split(is_separator).map(str::trim).map(|part| unquote(part).unwrap_or_else(|| part.to_owned())).collect()
 }
 
-/// Nothing is taken from the roles that the cluster had before, and its superusers stay so: an old server may have had none of people's.
-fn difference(theirs: &BTreeSet<Fact>, ours: &BTreeSet<Fact>, own: &BTreeSet<String>) -> Vec<String> {
-    let is_kept =
-        |role: &String| own.contains(role) && ours.iter().any(|fact| fact.kind == Kind::Superuser && fact.role == *role);
-    let undone = ours.difference(theirs).filter(|fact| !own.contains(&fact.role)).map(|fact| &fact.undo);
-    let made =
-        theirs.difference(ours).filter(|fact| !(fact.kind == Kind::Ordinary && is_kept(&fact.role))).map(|fact| &fact.make);
-    undone.chain(made).filter(|statement| !statement.is_empty()).cloned().collect()
+/// The statements that turn `current` into `desired`. The cluster's `initial` roles lose nothing, and its superusers stay
+/// superusers, because the source may have given users none.
+fn difference(desired: &BTreeSet<Property>, current: &BTreeSet<Property>, initial: &BTreeSet<String>) -> Vec<String> {
+    let stays_superuser = |role: &String| {
+        initial.contains(role) && current.iter().any(|property| property.kind == Kind::Superuser && property.role == *role)
+    };
+    let undone = current.difference(desired).filter(|property| !initial.contains(&property.role)).map(|property| &property.undo);
+    let applied = desired
+        .difference(current)
+        .filter(|property| !(property.kind == Kind::Ordinary && stays_superuser(&property.role)))
+        .map(|property| &property.apply);
+    undone.chain(applied).filter(|statement| !statement.is_empty()).cloned().collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn fact(kind: Kind, role: &str, make: &str) -> Fact {
-        Fact { kind, role: role.to_owned(), make: make.to_owned(), undo: format!("not {make}") }
+    fn property(kind: Kind, role: &str, apply: &str) -> Property {
+        Property { kind, role: role.to_owned(), apply: apply.to_owned(), undo: format!("not {apply}") }
     }
 
     #[test]
-    fn what_was_taken_away_there_is_taken_away_here_but_not_from_the_clusters_own() {
-        let ours =
-            [fact(Kind::Other, "sales", "staff"), fact(Kind::Superuser, "postgres", "super"), fact(Kind::Other, "app", "x")];
-        let theirs = [
-            fact(Kind::Ordinary, "postgres", "plain"),
-            fact(Kind::Password, "postgres", "secret"),
-            fact(Kind::Role, "new", "create"),
+    fn revocations_are_mirrored_except_for_initial_roles() {
+        let current = [
+            property(Kind::Other, "sales", "staff"),
+            property(Kind::Superuser, "postgres", "super"),
+            property(Kind::Other, "app", "x"),
         ];
-        let own = ["postgres", "app"].map(str::to_owned).into();
-        assert_eq!(difference(&theirs.into(), &ours.into(), &own), ["not staff", "create", "secret"]);
+        let desired = [
+            property(Kind::Ordinary, "postgres", "plain"),
+            property(Kind::Password, "postgres", "secret"),
+            property(Kind::Role, "new", "create"),
+        ];
+        let initial = ["postgres", "app"].map(str::to_owned).into();
+        assert_eq!(difference(&desired.into(), &current.into(), &initial), ["not staff", "create", "secret"]);
     }
 
     #[test]
-    fn a_roles_settings_stay_text() {
-        let make = |text| setting("a\"b", Some("shop"), text).expect("a setting").make;
-        assert_eq!(make("work_mem=9MB"), r#"ALTER ROLE "a""b" IN DATABASE "shop" SET "work_mem" TO '9MB'"#);
-        assert!(make(r#"search_path="$user", "a,""b", public"#).ends_with(r#"TO '$user', 'a,"b', 'public'"#));
-        assert!(make("search_path=x'; DROP ROLE y").ends_with("TO 'x''; DROP ROLE y'"));
+    fn role_settings_are_quoted() {
+        let apply = |text| setting("a\"b", Some("shop"), text).expect("a setting").apply;
+        assert_eq!(apply("work_mem=9MB"), r#"ALTER ROLE "a""b" IN DATABASE "shop" SET "work_mem" TO '9MB'"#);
+        assert!(apply(r#"search_path="$user", "a,""b", public"#).ends_with(r#"TO '$user', 'a,"b', 'public'"#));
+        assert!(apply("search_path=x'; DROP ROLE y").ends_with("TO 'x''; DROP ROLE y'"));
     }
 }

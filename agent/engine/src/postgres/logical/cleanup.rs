@@ -1,121 +1,120 @@
 //! Removes the migration's objects, for one abandoned copy or for all databases after the cutover.
 
-use regent_core::logical::{Note, Stage};
+use regent_core::logical::{MigrationRecord, Stage};
 
 use super::super::as_owner::drop_roles;
-use super::super::session::{Call, Lease, identifier, literal};
-use super::shut::{end_sessions, moved, see_same, shut};
-use super::slots::{KEPT, drop_slots};
-use super::subscription::APPLIER;
-use super::{CONTROL, HOME, Logical, PASS_FILE, SHORT, guard, names, once, settings};
+use super::super::session::{Call, SessionGuard, identifier, literal};
+use super::fence::{check_system_id, end_sessions, fence_source, is_migrated};
+use super::slots::{RESERVE_SUFFIX, drop_slots};
+use super::subscription::APPLIER_PREFIX;
+use super::{CONTROL_DB, DEFAULT_DB, LogicalMigration, PASS_FILE, SHORT_TIMEOUT, guard, names, query_once, settings};
 use crate::error::EngineError;
 use crate::host::Host;
 use crate::replication_tls;
 
-// === impl Logical ===
-
-impl Logical {
-    /// Ends what follows into this database, also for the cluster of whose backup it is. Says nothing to the old server.
+impl LogicalMigration {
+    /// Drops the database's migration subscriptions, including any restored from another cluster's backup. It does not contact
+    /// the source.
     ///
     /// # Errors
-    /// It may go on.
+    /// The subscription may still be running.
     pub async fn unsubscribe(&self, database: &str) -> Result<(), EngineError> {
-        let call = Call::new("end a subscription", SHORT);
-        let ours = format!(
+        let call = Call::new("end a subscription", SHORT_TIMEOUT);
+        let sql = format!(
             "SELECT subname::text AS name FROM pg_subscription JOIN pg_database d ON d.oid = subdbid \
              WHERE subname ~ '^regent_move_in' AND datname = {}",
             literal(database)
         );
-        for row in once(self.here(HOME), call, &ours).await? {
-            let (target, name) = (self.here(database), identifier(row.text("name")));
+        for row in query_once(self.local(DEFAULT_DB), call, &sql).await? {
+            let (target, name) = (self.local(database), identifier(row.text("name")));
             let mut session = target.connect(call).await?;
             session.run(&format!("ALTER SUBSCRIPTION {name} DISABLE; ALTER SUBSCRIPTION {name} SET (slot_name = NONE)")).await?;
             session.run(&format!("DROP SUBSCRIPTION {name}")).await?;
         }
-        for row in
-            once(self.here(HOME), call, &format!("SELECT oid FROM pg_database WHERE datname = {}", literal(database))).await?
+        for row in query_once(
+            self.local(DEFAULT_DB),
+            call,
+            &format!("SELECT oid FROM pg_database WHERE datname = {}", literal(database)),
+        )
+        .await?
         {
-            drop_roles(&self.here(HOME), call, &format!("^{APPLIER}{}$", row.text("oid"))).await?;
+            drop_roles(&self.local(DEFAULT_DB), call, &format!("^{APPLIER_PREFIX}{}$", row.text("oid"))).await?;
         }
         Ok(())
     }
 
-    /// The same, and the old server keeps and publishes nothing for it any more. Its rows stay.
-    ///
-    /// # Errors
-    /// Something is left.
-    pub async fn give_up(&self, database: &str) -> Result<(), EngineError> {
+    /// Unsubscribes, and drops the database's slots and publication on the source. The copied rows stay.
+    pub async fn abandon(&self, database: &str) -> Result<(), EngineError> {
         self.unsubscribe(database).await?;
-        let (target, call) = (self.there(CONTROL), Call::new("clean up the source server", SHORT));
+        let (target, call) = (self.source(CONTROL_DB), Call::new("clean up the source server", SHORT_TIMEOUT));
         let mut control = target.connect(call).await?;
-        let which = format!("datname = {}", literal(database));
-        self.release(&mut control, &which).await?;
-        if control.rows(&format!("SELECT FROM pg_database WHERE datallowconn AND {which}")).await?.is_empty() {
+        let condition = format!("datname = {}", literal(database));
+        self.release_slots(&mut control, &condition).await?;
+        if control.rows(&format!("SELECT FROM pg_database WHERE datallowconn AND {condition}")).await?.is_empty() {
             return Ok(());
         }
-        once(self.there(database), call, &self.unpublish()).await.map(|_| ())
+        query_once(self.source(database), call, &self.unpublish_sql()).await.map(|_| ())
     }
 
-    /// Right after the take-over: sessions from before would stay read-only.
-    ///
-    /// # Errors
-    /// Some may be left.
-    pub async fn renew_sessions(&self, note: &Note) -> Result<Note, EngineError> {
-        let target = self.here(HOME);
-        let mut session = target.connect(Call::new("end the read-only sessions", SHORT)).await?;
+    /// Terminates the client sessions from before the cutover, which would stay read-only.
+    pub async fn end_old_sessions(&self, state: &MigrationRecord) -> Result<MigrationRecord, EngineError> {
+        let target = self.local(DEFAULT_DB);
+        let mut session = target.connect(Call::new("end the read-only sessions", SHORT_TIMEOUT)).await?;
         let now = literal(session.row("SELECT now()::text").await?.text("now"));
         let older = format!("backend_type = 'client backend' AND usename !~ '^regent(_|$)' AND backend_start < {now}");
         end_sessions(&mut session, &older, &[]).await?;
-        self.swap(note, note.at(Stage::Tidying)).await
+        self.swap(state, state.with_stage(Stage::Tidying)).await
     }
 
-    /// Here, while clients write: none of them waits for longer than a tenth of a second.
+    /// Removes the migration's local objects while clients write. No client waits longer than 100 ms.
     ///
     /// # Errors
-    /// Something is left, for a table is busy.
-    pub async fn tidy_here(&self, host: &dyn Host, note: &Note) -> Result<(), EngineError> {
-        let (home, call) = (self.here(HOME), Call::new("remove the migration's triggers", SHORT));
-        let left = format!("SELECT datname::text AS name FROM pg_database WHERE {}", moved(note));
-        for database in names(&mut home.connect(call).await?, &left).await? {
+    /// A table is busy, so some objects remain.
+    pub async fn clean_up_local(&self, host: &dyn Host, state: &MigrationRecord) -> Result<(), EngineError> {
+        let (local, call) = (self.local(DEFAULT_DB), Call::new("remove the migration's triggers", SHORT_TIMEOUT));
+        let databases = format!("SELECT datname::text AS name FROM pg_database WHERE {}", is_migrated(state));
+        for database in names(&mut local.connect(call).await?, &databases).await? {
             self.unsubscribe(&database).await?;
-            // An autovacuum gives way after the first of these.
-            let target = self.here(&database).with("deadlock_timeout", "20").with("lock_timeout", "100");
+            // A blocking autovacuum is cancelled after `deadlock_timeout`.
+            let target = self.local(&database).with("deadlock_timeout", "20").with("lock_timeout", "100");
             let mut session = target.connect(call).await?;
             let triggers = format!("SELECT tgrelid::regclass::text AS name FROM pg_trigger WHERE tgname = '{}'", guard::NAME);
-            let mut all = Ok(());
+            let mut result = Ok(());
             for table in names(&mut session, &triggers).await? {
-                all = all.and(session.run(&format!("DROP TRIGGER {} ON {table}", guard::NAME)).await);
+                result = result.and(session.run(&format!("DROP TRIGGER {} ON {table}", guard::NAME)).await);
             }
-            all?;
+            result?;
             session.run(&format!("DROP SCHEMA IF EXISTS {} CASCADE", self.name)).await?;
         }
         replication_tls::write(host, vec![settings::file(PASS_FILE, String::new())]).await
     }
 
-    /// There: a server that was given up for lost is closed, and no log is kept for the cluster any more.
-    ///
-    /// # Errors
-    /// It cannot be reached.
-    pub async fn tidy_there(&self, note: &Note) -> Result<(), EngineError> {
-        let target = self.there(CONTROL);
-        let mut control = target.connect(Call::new("clean up the source server", SHORT)).await?;
-        see_same(&mut control, note).await?;
-        if note.lost {
-            shut(&mut control, note, &[]).await?;
+    /// Drops the cluster's slots on the source. Also fences the source if the cutover happened without it.
+    pub async fn clean_up_source(&self, state: &MigrationRecord) -> Result<(), EngineError> {
+        let target = self.source(CONTROL_DB);
+        let mut control = target.connect(Call::new("clean up the source server", SHORT_TIMEOUT)).await?;
+        check_system_id(&mut control, state).await?;
+        if state.lost {
+            fence_source(&mut control, state, &[]).await?;
         }
-        self.release(&mut control, &moved(note)).await
+        self.release_slots(&mut control, &is_migrated(state)).await
     }
 
-    pub(super) fn unpublish(&self) -> String {
+    pub(super) fn unpublish_sql(&self) -> String {
         format!("DROP PUBLICATION IF EXISTS {0}; DROP SCHEMA IF EXISTS {0} CASCADE", self.name)
     }
 
-    /// Drops the slots of the databases that fulfil `which`. Those by which tables were being copied are named after the cluster's system.
-    async fn release(&self, control: &mut Lease<'_>, which: &str) -> Result<(), EngineError> {
+    /// Drops the slots of the databases that meet `condition`. Table sync slots are recognized by the cluster's system identifier.
+    async fn release_slots(&self, control: &mut SessionGuard<'_>, condition: &str) -> Result<(), EngineError> {
         let call = control.call();
-        let own =
-            self.here(HOME).connect(call).await?.row("SELECT system_identifier::text AS id FROM pg_control_system()").await?;
-        let ours = literal(&format!("^({}_[0-9]+({KEPT})?|pg_[0-9]+_sync_[0-9]+_{})$", self.name, own.text("id")));
-        drop_slots(control, &format!("slot_name ~ {ours} AND datoid IN (SELECT oid FROM pg_database WHERE {which})")).await
+        let system = self
+            .local(DEFAULT_DB)
+            .connect(call)
+            .await?
+            .row("SELECT system_identifier::text AS id FROM pg_control_system()")
+            .await?;
+        let pattern =
+            literal(&format!("^({}_[0-9]+({RESERVE_SUFFIX})?|pg_[0-9]+_sync_[0-9]+_{})$", self.name, system.text("id")));
+        drop_slots(control, &format!("slot_name ~ {pattern} AND datoid IN (SELECT oid FROM pg_database WHERE {condition})")).await
     }
 }

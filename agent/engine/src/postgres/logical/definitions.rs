@@ -2,21 +2,22 @@
 
 use super::super::session::literal;
 
-/// A condition on a name of a schema.
-const PEOPLES: &str = "!~ '^(pg_|information_schema$|regent_move_in)'";
+/// An SQL condition that matches the names of user schemas.
+const IS_USER_SCHEMA: &str = "!~ '^(pg_|information_schema$|regent_move_in)'";
 
-/// Of a table `c`: its rows can be told apart by columns that are sent. Where they cannot, a server refuses to change them while it is published.
-pub(super) const IDENTIFIED: &str = "(c.relreplident = 'f' AND (current_setting('server_version_num')::int < 180000 \
+/// A condition on a table `c`: it has a usable replica identity. Otherwise the server rejects changes to its rows while it is
+/// published.
+pub(super) const HAS_IDENTITY: &str = "(c.relreplident = 'f' AND (current_setting('server_version_num')::int < 180000 \
      OR NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> '')) \
      OR EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indimmediate AND i.indisvalid \
      AND (c.relreplident = 'd' AND i.indisprimary OR c.relreplident = 'i' AND i.indisreplident) \
      AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attnum = ANY (i.indkey) AND attgenerated <> '')))";
 
-/// Of a relation `c`: it has rows that are in the log.
+/// A condition on a relation `c`: it is a WAL-logged table.
 pub(super) const LOGGED: &str = "c.relkind = 'r' AND c.relpersistence = 'p'";
 
-/// The catalogues, which of their rows count, and the columns that change with upkeep.
-const CATALOGUES: &[(&str, &str, &str)] = &[
+/// Each fingerprinted catalog, with its row filter and the columns to ignore because maintenance changes them.
+const CATALOGS: &[(&str, &str, &str)] = &[
     ("pg_namespace", "oid IN (TABLE space)", ""),
     (
         "pg_class",
@@ -52,45 +53,45 @@ const CATALOGUES: &[(&str, &str, &str)] = &[
     ("pg_publication_rel", "prpubid IN (TABLE ours)", ""),
 ];
 
-/// What follows `FROM` to find people's relations as `c`, in schemas `n`; conditions are added by `AND`.
+/// A `FROM` clause for user relations `c` in schemas `n`. Callers append conditions with `AND`.
 pub(super) fn relations() -> String {
     format!(
-        "pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname {PEOPLES} AND NOT {}",
-        of_extension("pg_class")
+        "pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname {IS_USER_SCHEMA} AND NOT {}",
+        in_extension("pg_class")
     )
 }
 
-/// A query for the quoted names of those that fulfil `condition`.
-pub(super) fn named(condition: &str) -> String {
+/// A query for the quoted names of the user relations that meet `condition`.
+pub(super) fn names_sql(condition: &str) -> String {
     format!("SELECT format('%I.%I', n.nspname, c.relname) AS name FROM {} AND {condition} ORDER BY 1", relations())
 }
 
-fn of_extension(catalogue: &str) -> String {
-    format!("EXISTS (SELECT FROM pg_depend WHERE classid = '{catalogue}'::regclass AND objid = c.oid AND deptype = 'e')")
+fn in_extension(catalog: &str) -> String {
+    format!("EXISTS (SELECT FROM pg_depend WHERE classid = '{catalog}'::regclass AND objid = c.oid AND deptype = 'e')")
 }
 
-/// A query whether people keep anything in the database: `used`.
-pub(super) fn used() -> String {
+/// A query whose column `used` tells whether the database has user objects.
+pub(super) fn in_use_sql() -> String {
     format!(
         "SELECT (EXISTS (SELECT FROM {}) OR EXISTS (SELECT FROM pg_largeobject_metadata) OR EXISTS (SELECT FROM pg_proc c \
-         JOIN pg_namespace n ON n.oid = c.pronamespace WHERE n.nspname {PEOPLES} AND NOT {}))::text AS used",
+         JOIN pg_namespace n ON n.oid = c.pronamespace WHERE n.nspname {IS_USER_SCHEMA} AND NOT {}))::text AS used",
         relations(),
-        of_extension("pg_proc")
+        in_extension("pg_proc")
     )
 }
 
-/// A query for the `print`, and for a table that is `left_out` of the publication: both of one instant.
-pub(super) fn print(publication: &str) -> String {
-    let row = |(catalogue, which, upkeep): &(&str, &str, &str)| {
-        format!("SELECT (to_jsonb(x) - '{{{upkeep}}}'::text[])::text FROM {catalogue} x WHERE {which}")
+/// A query for the schema fingerprint (`print`) and a table missing from the publication (`left_out`), in one snapshot.
+pub(super) fn fingerprint_sql(publication: &str) -> String {
+    let row = |(catalog, filter, ignored): &(&str, &str, &str)| {
+        format!("SELECT (to_jsonb(x) - '{{{ignored}}}'::text[])::text FROM {catalog} x WHERE {filter}")
     };
-    let mut lines: Vec<String> = CATALOGUES.iter().map(row).collect();
+    let mut lines: Vec<String> = CATALOGS.iter().map(row).collect();
     let others = [
-        // ALTER COLUMN … USING may change all rows, and nothing else; the log does not tell it.
+        // `ALTER COLUMN … USING` can rewrite all rows without changing the definition, and logical decoding does not show it.
         "SELECT concat_ws(' ', attrelid, attnum, xmin) FROM pg_attribute WHERE attrelid IN (TABLE rel) AND attnum > 0",
-        // An index that is rebuilt gets another number.
+        // A rebuilt index gets a new OID.
         "SELECT pg_get_indexdef(indexrelid) || indisreplident FROM pg_index WHERE indrelid IN (TABLE rel) AND indisvalid",
-        // Catalogues know owners by number, the cluster by name.
+        // Catalogs refer to owners by OID, but the cluster matches them by name.
         "SELECT pg_get_userbyid(who)::text FROM (SELECT relowner FROM pg_class WHERE oid IN (TABLE rel) \
          UNION SELECT nspowner FROM pg_namespace WHERE oid IN (TABLE space) UNION SELECT proowner FROM pg_proc WHERE pronamespace IN (TABLE space) \
          UNION SELECT typowner FROM pg_type WHERE typnamespace IN (TABLE space) UNION SELECT defaclrole FROM pg_default_acl \
@@ -99,12 +100,12 @@ pub(super) fn print(publication: &str) -> String {
     ];
     lines.extend(others.map(str::to_owned));
     format!(
-        "WITH space AS (SELECT oid FROM pg_namespace WHERE nspname {PEOPLES}), \
+        "WITH space AS (SELECT oid FROM pg_namespace WHERE nspname {IS_USER_SCHEMA}), \
          rel AS (SELECT oid FROM pg_class WHERE relnamespace IN (TABLE space) AND relkind NOT IN ('i', 'I')), \
          ours AS (SELECT oid FROM pg_publication WHERE pubname = {}) \
          SELECT sum(hashtextextended(line COLLATE \"C\", 0))::text AS print, ({} LIMIT 1) AS left_out FROM ({}) lines (line)",
         literal(publication),
-        named(&format!("{LOGGED} AND c.oid NOT IN (SELECT prrelid FROM pg_publication_rel WHERE prpubid IN (TABLE ours))")),
+        names_sql(&format!("{LOGGED} AND c.oid NOT IN (SELECT prrelid FROM pg_publication_rel WHERE prpubid IN (TABLE ours))")),
         lines.join(" UNION ALL ")
     )
 }

@@ -3,27 +3,28 @@
 use std::collections::BTreeMap;
 
 use regent_core::EngineKind;
-use regent_core::logical::{Note, Seen};
+use regent_core::logical::{MigrationRecord, SourceDatabase};
 
 use super::super::session::{Call, Row, identifier};
-use super::judge::{self, Database, Server, TargetServer};
-use super::{CONTROL, HOME, Logical, SHORT, definitions, names, once, traits};
+use super::blockers::{self, Database, Server, TargetServer};
+use super::{CONTROL_DB, DEFAULT_DB, LogicalMigration, SHORT_TIMEOUT, definitions, names, object_checks, query_once};
 use crate::config::Secret;
 use crate::error::{EngineError, Fault};
-use crate::examine::{Examined, Finding, Heritage, is_taken};
+use crate::examine::{Finding, PreflightReport, SourceProfile, is_managed};
 
-/// What one look has found.
+/// The result of one inspection of both servers.
 #[derive(Clone, Debug, Default)]
 pub struct Survey {
-    /// The old server's.
+    /// The source's system identifier.
     pub system_id: String,
-    /// What stands against the move, and what does not come along.
+    /// Blockers of the migration, and objects that are not migrated.
     pub findings: Vec<Finding>,
-    /// The databases that come along.
-    pub seen: BTreeMap<String, Seen>,
+    /// The observed state of each database to migrate.
+    pub seen: BTreeMap<String, SourceDatabase>,
 }
 
-/// All but closed templates, and those that the clouds keep for themselves. `locale` is for `CREATE DATABASE`; older servers lack some of its columns.
+/// All databases except closed templates and cloud providers' internal ones. `locale` is a `CREATE DATABASE` clause; older
+/// servers lack some of its columns.
 pub(super) const DATABASES: &str = "SELECT datname::text AS name, datallowconn::text AS open, pg_has_role(datdba, 'USAGE')::text AS owned, \
      format('ENCODING %L LC_COLLATE %L LC_CTYPE %L LOCALE_PROVIDER ', pg_encoding_to_char(encoding), datcollate, datctype) \
      || CASE j ->> 'datlocprovider' WHEN 'b' THEN format('builtin BUILTIN_LOCALE %L', j ->> 'datlocale') \
@@ -32,132 +33,133 @@ pub(super) const DATABASES: &str = "SELECT datname::text AS name, datallowconn::
      FROM pg_database d, to_jsonb(d) j WHERE (datallowconn OR NOT datistemplate) AND datconnlimit <> -2 \
      AND datname !~ '^(template1|rdsadmin|cloudsqladmin|alloydbadmin|alloydbmetadata|azure_maintenance|azure_sys|_aiven|_dodb)$' ORDER BY 1";
 
-/// What people have said, and any session may say otherwise.
+/// Parameters from the configuration file that any session may override.
 const SETTINGS: &str =
     "SELECT name, current_setting(name) AS value FROM pg_settings WHERE source = 'configuration file' AND context = 'user'";
 
-// === impl Logical ===
-
-impl Logical {
-    /// Asks the old server everything, days before there is a cluster. Changes nothing.
-    ///
-    /// # Errors
-    /// It cannot be asked.
-    pub async fn examine(&self) -> Result<Examined, EngineError> {
-        let call = Call::new("query the source server", SHORT);
-        let (server, databases) = self.ask_there(call, true).await?;
-        let said = once(self.there(CONTROL), call, SETTINGS).await?;
-        let said = said.iter().map(|row| (row.text("name").to_lowercase(), row.text("value").to_owned()));
-        let settings = said.filter(|(name, _)| !is_taken(EngineKind::Postgres, name)).collect();
-        Ok(Examined {
-            findings: judge::there(&server, &databases),
-            holds: format!("the databases {}", databases.iter().map(|one| identifier(&one.name)).collect::<Vec<_>>().join(", ")),
-            heritage: Heritage { version: server.version, settings, ..Heritage::default() },
+impl LogicalMigration {
+    /// Runs the preflight checks on the source. It needs no cluster and changes nothing.
+    pub async fn examine(&self) -> Result<PreflightReport, EngineError> {
+        let call = Call::new("query the source server", SHORT_TIMEOUT);
+        let (server, databases) = self.inspect_source(call, true).await?;
+        let configured = query_once(self.source(CONTROL_DB), call, SETTINGS).await?;
+        let configured = configured.iter().map(|row| (row.text("name").to_lowercase(), row.text("value").to_owned()));
+        let settings = configured.filter(|(name, _)| !is_managed(EngineKind::Postgres, name)).collect();
+        Ok(PreflightReport {
+            findings: blockers::check_source(&server, &databases),
+            holds: format!("the databases {}", databases.iter().map(|db| identifier(&db.name)).collect::<Vec<_>>().join(", ")),
+            heritage: SourceProfile { version: server.version, settings, ..SourceProfile::default() },
         })
     }
 
-    /// Looks at both servers. Changes nothing.
+    /// Inspects both servers. Changes nothing.
     ///
     /// # Errors
-    /// One of them cannot be asked, or the old one is not that of the `note`.
-    pub async fn survey(&self, note: Option<&Note>) -> Result<Survey, EngineError> {
-        let call = Call::new("inspect the source server", SHORT);
-        let (server, databases) = self.ask_there(call, note.is_none()).await?;
-        if note.is_some_and(|note| note.system_id != server.system_id) {
-            let why = "a different server now answers at the source's address: correct `move_in.from`";
-            return Err(call.error(Fault::Foreign, why));
+    /// A query failed, or the source is not the server recorded in `state`.
+    pub async fn survey(&self, state: Option<&MigrationRecord>) -> Result<Survey, EngineError> {
+        let call = Call::new("inspect the source server", SHORT_TIMEOUT);
+        let (server, databases) = self.inspect_source(call, state.is_none()).await?;
+        if state.is_some_and(|state| state.system_id != server.system_id) {
+            let reason = "a different server now answers at the source's address: correct `move_in.from`";
+            return Err(call.error(Fault::Foreign, reason));
         }
-        let mut findings = judge::there(&server, &databases);
-        findings.extend(judge::here(&self.ask_here(note, &databases).await?, &server, &databases));
-        let mut seen = BTreeMap::new();
+        let mut findings = blockers::check_source(&server, &databases);
+        findings.extend(blockers::check_target(&self.inspect_local(state, &databases).await?, &server, &databases));
+        let mut observed = BTreeMap::new();
         for database in databases.into_iter().filter(|database| database.is_open) {
-            let has_copy = note.and_then(|note| note.copies.get(&database.name)).is_some_and(Option::is_some);
-            let here = if has_copy { self.progress(&database.name).await? } else { None };
-            seen.insert(
+            let has_copy = state.and_then(|state| state.copies.get(&database.name)).is_some_and(Option::is_some);
+            let local = if has_copy { self.progress(&database.name).await? } else { None };
+            observed.insert(
                 database.name,
-                Seen { definitions: database.definitions, behind: database.behind, last_mark: database.last_mark, here },
+                SourceDatabase {
+                    definitions: database.fingerprint,
+                    behind: database.lag_bytes,
+                    last_mark: database.last_mark,
+                    here: local,
+                },
             );
         }
-        Ok(Survey { system_id: server.system_id, findings, seen })
+        Ok(Survey { system_id: server.system_id, findings, seen: observed })
     }
 
-    /// A wrong password is tried only `at_first`: servers count them.
-    async fn ask_there(&self, call: Call, at_first: bool) -> Result<(Server, Vec<Database>), EngineError> {
-        let control = self.there(CONTROL);
-        let place = format!("{}:{} as {}", self.place.host, self.place.port, self.place.login);
-        let named = |error: EngineError| EngineError { detail: format!("{place}: {}", error.detail), ..error };
-        let mut session = control.connect(call).await.map_err(named)?;
-        let mut server = Server::read(&session.row(&Server::question(&self.name)).await?);
-        server.names_taken =
+    /// Tests for trust authentication with a wrong password only if `is_first`, because servers count failed logins.
+    async fn inspect_source(&self, call: Call, is_first: bool) -> Result<(Server, Vec<Database>), EngineError> {
+        let control = self.source(CONTROL_DB);
+        let address = format!("{}:{} as {}", self.endpoint.host, self.endpoint.port, self.endpoint.login);
+        let with_context = |error: EngineError| EngineError { detail: format!("{address}: {}", error.detail), ..error };
+        let mut session = control.connect(call).await.map_err(with_context)?;
+        let mut server = Server::from_row(&session.row(&Server::query(&self.name)).await?);
+        server.reserved_roles =
             names(&mut session, "SELECT rolname::text AS name FROM pg_roles WHERE rolname ~ '^regent(_|$)'").await?;
         let others = format!(
             "SELECT slot_name::text AS name FROM pg_replication_slots WHERE slot_name ~ '^regent_move_in_' AND slot_name !~ '^{}'",
             self.name
         );
-        server.others_slots = names(&mut session, &others).await?;
+        server.foreign_slots = names(&mut session, &others).await?;
         let listed = if server.is_too_old() { Vec::new() } else { session.rows(DATABASES).await? };
         drop(session);
-        let stranger = control.clone().for_user(&self.place.login, &Secret::new("regent asks whether any will do"));
-        server.trusts = at_first && stranger.connect(call).await.is_ok();
+        let bad_login = control.clone().for_user(&self.endpoint.login, &Secret::new("regent asks whether any will do"));
+        server.trusts_login = is_first && bad_login.connect(call).await.is_ok();
         let mut databases = Vec::new();
         for row in &listed {
-            databases.extend(self.ask_database(call, row).await.map_err(named)?);
+            databases.extend(self.inspect_database(call, row).await.map_err(with_context)?);
         }
         Ok((server, databases))
     }
 
-    /// None for the one that every server has, where people keep nothing in it.
-    async fn ask_database(&self, call: Call, row: &Row) -> Result<Option<Database>, EngineError> {
+    /// Returns `None` for the `postgres` database if it has no user objects.
+    async fn inspect_database(&self, call: Call, row: &Row) -> Result<Option<Database>, EngineError> {
         let (name, locale) = (row.text("name").to_owned(), row.text("locale").to_owned());
         let mut database =
             Database { name, locale, is_open: row.flag("open"), is_owned: row.flag("owned"), ..Database::default() };
         if !database.is_open {
             return Ok(Some(database));
         }
-        let target = self.there(&database.name);
+        let target = self.source(&database.name);
         let mut session = target.connect(call).await?;
-        if database.name == HOME && !session.row(&definitions::used()).await?.flag("used") {
+        if database.name == DEFAULT_DB && !session.row(&definitions::in_use_sql()).await?.flag("used") {
             return Ok(None);
         }
-        for row in session.rows(&traits::question()).await? {
-            database.traits.push((row.parse("kind").unwrap_or_default(), format!("{}: {}", database.name, row.text("name"))));
+        for row in session.rows(&object_checks::query()).await? {
+            database.flagged.push((row.parse("kind").unwrap_or_default(), format!("{}: {}", database.name, row.text("name"))));
         }
         database.incomparable =
-            traits::incomparable(&mut session).await?.iter().map(|name| format!("{}: {name}", database.name)).collect();
-        database.definitions = session.row(&definitions::print(&self.name)).await?.text("print").to_owned();
-        database.behind = self.behind(&mut session).await?;
+            object_checks::incomparable(&mut session).await?.iter().map(|name| format!("{}: {name}", database.name)).collect();
+        database.fingerprint = session.row(&definitions::fingerprint_sql(&self.name)).await?.text("print").to_owned();
+        database.lag_bytes = self.lag_bytes(&mut session).await?;
         let marks = format!("{}.marks", self.name);
         // The owner of the database could have created a schema of that name.
-        let is_ours = format!(
+        let owned_sql = format!(
             "SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = to_regclass('{marks}') \
              AND pg_get_userbyid(nspowner) = current_user"
         );
-        if !session.rows(&is_ours).await?.is_empty() {
+        if !session.rows(&owned_sql).await?.is_empty() {
             database.last_mark =
                 session.row(&format!("SELECT coalesce(max(number), 0) AS last FROM {marks}")).await?.parse("last");
         }
         Ok(Some(database))
     }
 
-    async fn ask_here(&self, note: Option<&Note>, theirs: &[Database]) -> Result<TargetServer, EngineError> {
-        let (target, call) = (self.here(HOME), Call::new("inspect the cluster's own databases", SHORT));
+    async fn inspect_local(&self, state: Option<&MigrationRecord>, source: &[Database]) -> Result<TargetServer, EngineError> {
+        let (target, call) = (self.local(DEFAULT_DB), Call::new("inspect the cluster's own databases", SHORT_TIMEOUT));
         let mut session = target.connect(call).await?;
         let limit = "SELECT min(setting::int)::text AS workers FROM pg_settings WHERE name IN \
              ('max_logical_replication_workers', 'max_worker_processes', 'max_replication_slots', 'max_active_replication_origins')";
         let workers = session.row(limit).await?.parse("workers").unwrap_or(0);
-        let mut own = TargetServer { major: session.major().unwrap_or(0), workers, ..TargetServer::default() };
+        let mut local = TargetServer { major: session.major().unwrap_or(0), workers, ..TargetServer::default() };
         for row in session.rows(DATABASES).await? {
             let name = row.text("name");
-            if name == HOME {
-                row.text("locale").clone_into(&mut own.home_locale);
+            if name == DEFAULT_DB {
+                row.text("locale").clone_into(&mut local.default_locale);
             }
-            let is_claimed = |note: &Note| !note.copies.contains_key(name) && theirs.iter().any(|theirs| theirs.name == name);
-            if note.is_none_or(is_claimed)
-                && once(self.here(name), call, &definitions::used()).await?.iter().any(|row| row.flag("used"))
+            let is_claimed =
+                |state: &MigrationRecord| !state.copies.contains_key(name) && source.iter().any(|source| source.name == name);
+            if state.is_none_or(is_claimed)
+                && query_once(self.local(name), call, &definitions::in_use_sql()).await?.iter().any(|row| row.flag("used"))
             {
-                own.used.push(name.to_owned());
+                local.non_empty.push(name.to_owned());
             }
         }
-        Ok(own)
+        Ok(local)
     }
 }

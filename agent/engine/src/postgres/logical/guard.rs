@@ -4,15 +4,15 @@
 use regent_core::logical::Stage;
 
 use super::definitions::relations;
-use super::note::NOTE;
+use super::state::STATE_SQL;
 
-/// Of triggers and the event trigger.
+/// The name of the triggers and of the event trigger.
 pub(super) const NAME: &str = "regent_move_in";
 
-/// Statements that reject DDL in an empty database; `schema` is there.
-pub(super) fn of_definitions(schema: &str) -> String {
+/// Statements that reject DDL in an empty database. `schema` must exist.
+pub(super) fn block_ddl(schema: &str) -> String {
     let refusal = format!(
-        "IF {NOTE}::jsonb -> 'stage' <@ '{}' THEN RAISE read_only_sql_transaction USING \
+        "IF {STATE_SQL}::jsonb -> 'stage' <@ '{}' THEN RAISE read_only_sql_transaction USING \
          MESSAGE = 'this cluster moves in, and the old server takes the writes', HINT = 'regentctl take-over ends that.'; END IF",
         serde_json::json!(Stage::READ_ONLY)
     );
@@ -25,7 +25,7 @@ pub(super) fn of_definitions(schema: &str) -> String {
 }
 
 /// A statement that rejects writes to the tables, once they exist.
-pub(super) fn of_rows(schema: &str) -> String {
+pub(super) fn block_writes(schema: &str) -> String {
     format!(
         "DO $$ DECLARE t regclass; BEGIN FOR t IN SELECT c.oid FROM {} AND c.relkind IN ('r', 'p') LOOP \
          EXECUTE format('CREATE TRIGGER {NAME} BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON %s \

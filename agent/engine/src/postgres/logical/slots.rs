@@ -4,135 +4,134 @@
 //! commits asynchronously and confirms changes that a failover may lose, which the source would then silently skip. Hence:
 //!
 //! ```text
-//!   NAME_<oid>        read by the subscription; recreated, as a copy of the other, for each run of the own server
-//!   NAME_<oid>_kept   read by nobody; moved on to where the subscription was before a commit that replicas have acknowledged
+//!   NAME_<oid>        the active slot, read by the subscription; recreated from the other at each start of the local server
+//!   NAME_<oid>_kept   the reserve slot, never read; advanced to the subscription's position before an acknowledged commit
 //! ```
 //!
-//! The local server cannot log in to the source until the first slot is recreated, because each start removes its password file.
+//! The local server cannot log in to the source until the active slot is recreated, because each start removes its password file.
 
 use std::path::Path;
 
 use regent_core::MemberId;
-use regent_core::logical::Note;
+use regent_core::logical::MigrationRecord;
 use regent_supervisor::protocol::FileContent;
 
-use super::super::session::{Call, Lease, literal};
-use super::shut::see_same;
-use super::{CONTROL, HOME, LONG, LOOK, Logical, PASS_FILE, SHORT, once, patient, settings};
+use super::super::session::{Call, SessionGuard, literal};
+use super::fence::check_system_id;
+use super::{
+    CONTROL_DB, DEFAULT_DB, LONG_TIMEOUT, LogicalMigration, PASS_FILE, POLL_INTERVAL, SHORT_TIMEOUT, query_once, settings,
+    with_timeout,
+};
 use crate::error::EngineError;
 use crate::host::Host;
 use crate::replication_tls;
 
-/// Ends the name of the second.
-pub(super) const KEPT: &str = "_kept";
+pub(super) const RESERVE_SUFFIX: &str = "_kept";
 
-// === impl Logical ===
-
-impl Logical {
-    /// Lets the own server log in there, and go on from what it holds. Does nothing where it can already.
+impl LogicalMigration {
+    /// Gives the local server the source's password, so that it resumes from its own position. Does nothing if it has the password.
     ///
     /// # Errors
-    /// One of the servers cannot be asked; nothing follows then.
-    pub async fn connect(&self, host: &dyn Host, note: &Note) -> Result<(), EngineError> {
-        let call = Call::new("resume from the cluster's position", SHORT);
-        let lent = self
-            .here(HOME)
+    /// A query failed on either server. Replication then does not resume.
+    pub async fn connect(&self, host: &dyn Host, state: &MigrationRecord) -> Result<(), EngineError> {
+        let call = Call::new("resume from the cluster's position", SHORT_TIMEOUT);
+        let pass_file = self
+            .local(DEFAULT_DB)
             .connect(call)
             .await?
             .row(&format!("SELECT pg_read_file('{PASS_FILE}', 0, 65536, true) AS line"))
             .await?;
-        let line = settings::pass_line(&self.place.login, &self.place.password);
-        if lent.optional("line") == Some(&line) {
+        let line = settings::pass_line(&self.endpoint.login, &self.endpoint.password);
+        if pass_file.optional("line") == Some(&line) {
             return Ok(());
         }
-        if lent.optional("line").is_none() {
-            see_same(&mut self.there(CONTROL).connect(call).await?, note).await?;
-            for (database, print) in &note.copies {
-                if print.is_some() { self.rewind(database, true).await? } else { self.unsubscribe(database).await? }
+        if pass_file.optional("line").is_none() {
+            check_system_id(&mut self.source(CONTROL_DB).connect(call).await?, state).await?;
+            for (database, fingerprint) in &state.copies {
+                if fingerprint.is_some() { self.recreate_slot(database, true).await? } else { self.unsubscribe(database).await? }
             }
         }
-        let anchors = self.config.wire.anchors(MemberId::OUTSIDE);
-        let anchors =
-            anchors.map(|text| FileContent { path: replication_tls::anchors_path(Path::new(""), MemberId::OUTSIDE), text });
-        let files = anchors.into_iter().chain([settings::file(PASS_FILE, line)]).collect();
+        let ca = self.config.wire.anchors(MemberId::SOURCE);
+        let ca = ca.map(|text| FileContent { path: replication_tls::anchors_path(Path::new(""), MemberId::SOURCE), text });
+        let files = ca.into_iter().chain([settings::file(PASS_FILE, line)]).collect();
         replication_tls::write(host, files)
             .await
             .map_err(|error| EngineError { doing: "write the source server's password", ..error })
     }
 
-    /// Lets the old server forget what no failover can lose.
+    /// Advances the reserve slots past the changes that no failover can lose.
     ///
     /// # Errors
-    /// It keeps more of its log until the next time.
+    /// The source retains more WAL until the next call.
     pub async fn confirm(&self) -> Result<(), EngineError> {
-        let (target, call) = (self.here(HOME), Call::new("confirm the cluster's position to the source server", LONG));
-        let mut here = target.connect(call).await?;
-        let applied = here.rows(&self.applied()).await?;
-        here.run("SELECT pg_logical_emit_message(true, 'regent', 'confirm')").await?;
+        let (target, call) =
+            (self.local(DEFAULT_DB), Call::new("confirm the cluster's position to the source server", LONG_TIMEOUT));
+        let mut local = target.connect(call).await?;
+        let applied = local.rows(&self.applied_sql()).await?;
+        local.run("SELECT pg_logical_emit_message(true, 'regent', 'confirm')").await?;
         for (database, lsn) in applied.iter().filter_map(|row| Some((row.text("name"), literal(row.optional("lsn")?)))) {
             let advance = format!(
-                "SELECT pg_replication_slot_advance(slot_name, {lsn}) FROM pg_replication_slots WHERE slot_name = {} || '{KEPT}' \
+                "SELECT pg_replication_slot_advance(slot_name, {lsn}) FROM pg_replication_slots WHERE slot_name = {} || '{RESERVE_SUFFIX}' \
                  AND confirmed_flush_lsn < {lsn}",
                 self.slot()
             );
-            once(patient(self.there(database), LONG), call, &advance).await?;
+            query_once(with_timeout(self.source(database), LONG_TIMEOUT), call, &advance).await?;
         }
         Ok(())
     }
 
-    /// Returns the name of the first, once the transactions have ended that run there.
-    pub(super) async fn make_slots(&self, database: &str) -> Result<String, EngineError> {
-        let target = patient(self.there(database), LONG);
-        let mut there = target.connect(Call::new("wait for running transactions on the source", LONG)).await?;
-        there.run(&format!("SELECT pg_create_logical_replication_slot({} || '{KEPT}', 'pgoutput')", self.slot())).await?;
-        Ok(there.row(&self.copy_kept()).await?.text("name").to_owned())
+    /// Creates both slots, which waits for the source's running transactions. Returns the active slot's name.
+    pub(super) async fn create_slots(&self, database: &str) -> Result<String, EngineError> {
+        let target = with_timeout(self.source(database), LONG_TIMEOUT);
+        let mut source = target.connect(Call::new("wait for running transactions on the source", LONG_TIMEOUT)).await?;
+        source
+            .run(&format!("SELECT pg_create_logical_replication_slot({} || '{RESERVE_SUFFIX}', 'pgoutput')", self.slot()))
+            .await?;
+        Ok(source.row(&self.copy_reserve_sql()).await?.text("name").to_owned())
     }
 
-    /// What the subscription has not confirmed, bytes; none unless both slots are good.
-    pub(super) async fn behind(&self, there: &mut Lease<'_>) -> Result<Option<u64>, EngineError> {
+    /// The bytes that the subscription has not confirmed, or `None` unless both slots are valid.
+    pub(super) async fn lag_bytes(&self, source: &mut SessionGuard<'_>) -> Result<Option<u64>, EngineError> {
         let sql = format!(
             "SELECT greatest(pg_current_wal_flush_lsn() - max(confirmed_flush_lsn), 0)::text AS behind FROM pg_replication_slots \
-             WHERE slot_name IN ({0}, {0} || '{KEPT}') AND wal_status <> 'lost' HAVING count(*) = 2",
+             WHERE slot_name IN ({0}, {0} || '{RESERVE_SUFFIX}') AND wal_status <> 'lost' HAVING count(*) = 2",
             self.slot()
         );
-        Ok(there.rows(&sql).await?.first().and_then(|row| row.parse("behind")))
+        Ok(source.rows(&sql).await?.first().and_then(|row| row.parse("behind")))
     }
 
-    /// Lets a subscription go on that has stopped. Somebody may have read from its slot meanwhile.
-    ///
-    /// # Errors
-    /// It stands still.
+    /// Re-enables a stopped subscription. Its slot is recreated, because another client may have consumed from it.
     pub async fn resume(&self, database: &str) -> Result<(), EngineError> {
-        self.rewind(database, false).await?;
+        self.recreate_slot(database, false).await?;
         let enable = format!("ALTER SUBSCRIPTION {} ENABLE", self.name);
-        once(self.here(database), Call::new("resume a subscription", SHORT), &enable).await.map(|_| ())
+        query_once(self.local(database), Call::new("resume a subscription", SHORT_TIMEOUT), &enable).await.map(|_| ())
     }
 
-    /// Where the first slot cannot be made anew there is none afterwards, and the copy is given up.
-    async fn rewind(&self, database: &str, is_new_run: bool) -> Result<(), EngineError> {
-        let call = Call::new("resume from the cluster's position", SHORT);
+    /// Recreates the active slot from the reserve slot. If that is impossible, the slot stays dropped and the copy is abandoned.
+    async fn recreate_slot(&self, database: &str, after_restart: bool) -> Result<(), EngineError> {
+        let call = Call::new("resume from the cluster's position", SHORT_TIMEOUT);
         let exists = format!("SELECT FROM pg_database WHERE datname = {}", literal(database));
-        if once(self.there(CONTROL), call, &exists).await?.is_empty() {
+        if query_once(self.source(CONTROL_DB), call, &exists).await?.is_empty() {
             return Ok(());
         }
-        let target = self.there(database);
-        let mut there = target.connect(call).await?;
-        drop_slots(&mut there, &format!("slot_name = {}", self.slot())).await?;
-        let applied = once(self.here(HOME), call, &self.applied()).await?;
+        let target = self.source(database);
+        let mut source = target.connect(call).await?;
+        drop_slots(&mut source, &format!("slot_name = {}", self.slot())).await?;
+        let applied = query_once(self.local(DEFAULT_DB), call, &self.applied_sql()).await?;
         let Some(applied) = applied.iter().find(|row| row.text("name") == database) else { return Ok(()) };
-        // A table that catches up after its first copy has a slot of its own, and no second one.
-        let catches_up = "SELECT FROM pg_subscription_rel WHERE srsubstate = 'f'";
-        if is_new_run && !once(self.here(database), call, catches_up).await?.is_empty() {
+        // A table that is catching up after its initial copy has its own slot, with no reserve slot.
+        let catching_up = "SELECT FROM pg_subscription_rel WHERE srsubstate = 'f'";
+        if after_restart && !query_once(self.local(database), call, catching_up).await?.is_empty() {
             return Ok(());
         }
-        // People move slots on to make room.
-        let is_ours =
+        // An operator may have advanced the slot to free disk space.
+        let not_ahead =
             applied.optional("lsn").map(|lsn| format!("AND confirmed_flush_lsn <= {}", literal(lsn))).unwrap_or_default();
-        there.run(&format!("{} {is_ours}", self.copy_kept())).await
+        source.run(&format!("{} {not_ahead}", self.copy_reserve_sql())).await
     }
 
-    /// A query for the `lsn` of the old server's up to which each database, by its `name`, has everything; NULL before its first change.
-    fn applied(&self) -> String {
+    /// A query for the source `lsn` up to which each database (`name`) has applied changes. It is NULL before the first change.
+    fn applied_sql(&self) -> String {
         format!(
             "SELECT datname::text AS name, pg_replication_origin_progress('pg_' || s.oid, false)::text AS lsn FROM pg_subscription s \
              JOIN pg_database d ON d.oid = subdbid WHERE subname = '{}'",
@@ -140,25 +139,25 @@ impl Logical {
         )
     }
 
-    fn copy_kept(&self) -> String {
+    fn copy_reserve_sql(&self) -> String {
         format!(
             "SELECT (pg_copy_logical_replication_slot(slot_name, {0})).slot_name::text AS name FROM pg_replication_slots \
-             WHERE slot_name = {0} || '{KEPT}' AND wal_status <> 'lost'",
+             WHERE slot_name = {0} || '{RESERVE_SUFFIX}' AND wal_status <> 'lost'",
             self.slot()
         )
     }
 
-    /// An expression for the name of the first, in a session of its database.
+    /// An SQL expression for the active slot's name, in a session of its database.
     fn slot(&self) -> String {
         format!("(SELECT '{}_' || oid FROM pg_database WHERE datname = current_database())", self.name)
     }
 }
 
-/// Those that fulfil `which`, whoever reads them.
-pub(super) async fn drop_slots(there: &mut Lease<'_>, which: &str) -> Result<(), EngineError> {
-    let those = format!("FROM pg_replication_slots WHERE {which}");
-    while !there.rows(&format!("SELECT pg_terminate_backend(active_pid) {those} AND active")).await?.is_empty() {
-        there.call().pause(LOOK, "the cluster's replication streams to end").await?;
+/// Drops the slots that meet `condition`, after terminating their consumers.
+pub(super) async fn drop_slots(source: &mut SessionGuard<'_>, condition: &str) -> Result<(), EngineError> {
+    let from = format!("FROM pg_replication_slots WHERE {condition}");
+    while !source.rows(&format!("SELECT pg_terminate_backend(active_pid) {from} AND active")).await?.is_empty() {
+        source.call().pause(POLL_INTERVAL, "the cluster's replication streams to end").await?;
     }
-    there.run(&format!("SELECT pg_drop_replication_slot(slot_name) {those}")).await
+    source.run(&format!("SELECT pg_drop_replication_slot(slot_name) {from}")).await
 }

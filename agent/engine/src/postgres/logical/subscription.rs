@@ -3,29 +3,31 @@
 use std::path::Path;
 
 use super::super::as_owner::create_role;
-use super::super::session::{Call, Lease, literal};
-use super::{Logical, SHORT, definitions, names};
+use super::super::session::{Call, SessionGuard, literal};
+use super::{LogicalMigration, SHORT_TIMEOUT, definitions, names};
 use crate::error::EngineError;
 
 /// The prefix of a subscription's own role. The database's OID follows.
-pub(super) const APPLIER: &str = "regent_apply_";
+pub(super) const APPLIER_PREFIX: &str = "regent_apply_";
 const WRITES: &str = "SELECT,INSERT,UPDATE,DELETE,TRUNCATE";
 
-impl Logical {
+impl LogicalMigration {
     pub(super) async fn subscribe(&self, database: &str) -> Result<(), EngineError> {
-        let slot = literal(&self.make_slots(database).await?);
-        let (there, here, call) = (self.there(database), self.here(database), Call::new("subscribe to the source server", SHORT));
-        let (source_options, mut session) = (there.connect(call).await?.default_options().await?, here.connect(call).await?);
+        let slot = literal(&self.create_slots(database).await?);
+        let (source, local, call) =
+            (self.source(database), self.local(database), Call::new("subscribe to the source server", SHORT_TIMEOUT));
+        let (source_options, mut session) = (source.connect(call).await?.default_options().await?, local.connect(call).await?);
         // From version 16 on, the worker becomes each table's owner. That fails if policies or privileges keep an owner out.
-        let keeps_out = definitions::named(&format!("c.relkind = 'r' AND (c.relforcerowsecurity OR {})", lacks("c.relowner")));
+        let restricted =
+            definitions::names_sql(&format!("c.relkind = 'r' AND (c.relforcerowsecurity OR {})", cannot_write("c.relowner")));
         let can_switch = session.major() >= Some(16);
-        let needs_role = !can_switch || !session.rows(&keeps_out).await?.is_empty();
+        let needs_role = !can_switch || !session.rows(&restricted).await?.is_empty();
         let as_role = if needs_role && can_switch { ", run_as_owner = true, password_required = false" } else { "" };
-        // After an error it would begin again ten times a second.
+        // Without `disable_on_error`, a failing worker would restart ten times a second.
         let options = format!(
             "slot_name = {slot}, create_slot = false, synchronous_commit = off, streaming = off, disable_on_error = true"
         );
-        // It goes to all members, whose servers each run in a data directory of their own.
+        // Paths are relative, because the subscription replicates to members with other data directories.
         let (name, conninfo) = (&self.name, literal(&self.conninfo(database, Path::new(""), &source_options)));
         // A worker takes no startup options. The role's setting overrides that of the database.
         let owner =
@@ -38,9 +40,10 @@ impl Logical {
     }
 
     /// Statements that give the subscription to a role which has the ordinary owners' privileges and may write every table.
-    async fn give_to_role(&self, session: &mut Lease<'_>) -> Result<String, EngineError> {
+    async fn give_to_role(&self, session: &mut SessionGuard<'_>) -> Result<String, EngineError> {
         let oid = names(session, "SELECT oid AS name FROM pg_database WHERE datname = current_database()").await?.concat();
-        let (role, name, tables) = (format!("{APPLIER}{oid}"), &self.name, definitions::relations() + " AND c.relkind = 'r'");
+        let (role, name, tables) =
+            (format!("{APPLIER_PREFIX}{oid}"), &self.name, definitions::relations() + " AND c.relkind = 'r'");
         let owners = format!(
             "SELECT rolname AS name FROM pg_roles WHERE NOT rolsuper AND rolname !~ '^pg_' AND oid IN (SELECT relowner FROM {tables})"
         );
@@ -52,12 +55,12 @@ impl Logical {
              DO $$ DECLARE what text; BEGIN FOR what IN SELECT '{WRITES} ON ' || c.oid::regclass FROM {tables} AND {} \
              UNION SELECT 'USAGE ON SCHEMA ' || n.oid::regnamespace FROM {tables} AND NOT has_schema_privilege('{role}', n.oid, 'USAGE') \
              LOOP EXECUTE format('GRANT %s TO {role}', what); END LOOP; END $$",
-            lacks(&literal(&role))
+            cannot_write(&literal(&role))
         ))
     }
 }
 
 /// A condition on a table `c`: `role` cannot apply every kind of change to it.
-fn lacks(role: &str) -> String {
+fn cannot_write(role: &str) -> String {
     format!("EXISTS (SELECT FROM unnest('{{{WRITES}}}'::text[]) may WHERE NOT has_table_privilege({role}, c.oid, may))")
 }

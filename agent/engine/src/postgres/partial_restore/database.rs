@@ -1,13 +1,13 @@
 //! The plan for a whole database.
 
 use super::script::{Load, Plan, Step};
-use super::{DOING, LONG, check_roles, names};
+use super::{ACTION, LONG_TIMEOUT, check_roles, names};
 use crate::error::EngineError;
 use crate::partial_restore::STAGING;
 use crate::postgres::session::{Call, identifier, literal};
 use crate::postgres::{Postgres, compare};
 
-const LEFT_OUT: &str = "\
+const NOT_RESTORED: &str = "\
     SELECT format('publication %I', pubname) AS name FROM pg_publication \
     UNION ALL SELECT format('subscription %I', subname) FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE datname = current_database() \
     UNION ALL SELECT format('the stored rows of materialized view %s: it is refreshed instead', oid::regclass) FROM pg_class \
@@ -22,15 +22,15 @@ pub(super) async fn plan(source: &Postgres, live: Option<&Postgres>, database: &
         "SELECT format('IS_TEMPLATE %s CONNECTION LIMIT %s', datistemplate::text, datconnlimit) AS name FROM pg_database WHERE datname = {}",
         literal(database)
     );
-    let properties = source.ask_in(database, &properties).await?.concat();
+    let properties = source.names_in(database, &properties).await?.concat();
     let publish = format!("ALTER DATABASE {STAGING} RENAME TO {0}; ALTER DATABASE {0} {properties}", identifier(into));
     if name != database {
         rename(source, database, name, live.is_some()).await?;
     }
-    let (target, mut plan) = (source.quietly_in(name), Plan::of(name, Load::Database { publish }));
-    let mut session = target.connect(Call::new(DOING, LONG)).await?;
+    let (target, mut plan) = (source.admin_in(name), Plan::new(name, Load::Database { publish }));
+    let mut session = target.connect(Call::new(ACTION, LONG_TIMEOUT)).await?;
     check_roles(live, names(&mut session, ROLES).await?).await?;
-    plan.report.left_out = names(&mut session, LEFT_OUT).await?;
+    plan.report.left_out = names(&mut session, NOT_RESTORED).await?;
     plan.report.shared = names(&mut session, SHARED).await?;
     plan.steps.push(Step::Dump(vec!["--create".to_owned()]));
     plan.check_rows(&mut session, "true", Some(compare::large_objects())).await?;
@@ -49,7 +49,7 @@ async fn rename(source: &Postgres, database: &str, name: &str, is_staged: bool) 
     for statement in
         statements.into_iter().chain(is_staged.then(|| format!("ALTER DATABASE {STAGING} IS_TEMPLATE false CONNECTION LIMIT -1")))
     {
-        source.ask_in(other, &statement).await?;
+        source.names_in(other, &statement).await?;
     }
     Ok(())
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use crate::error::EngineError;
 use crate::postgres::as_owner::{Id, Ids};
-use crate::postgres::session::{Lease, Row};
+use crate::postgres::session::{Row, SessionGuard};
 
 const OBJECTS: &str = "SELECT classid, objid, type, identity FROM (SELECT classid, objid FROM pg_depend WHERE objid >= 16384 \
     UNION SELECT tableoid, oid FROM pg_namespace UNION SELECT tableoid, oid FROM pg_extension) o, pg_identify_object(classid, objid, 0)";
 const EDGES: &str = "SELECT DISTINCT classid, objid, refclassid, refobjid, deptype FROM pg_depend WHERE objid >= 16384";
 
-/// An object by a name that means the same on another server.
+/// An object, identified by a name that is also valid on another server.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Object {
     pub(super) kind: String,
@@ -30,7 +30,7 @@ pub(super) fn id(row: &Row, prefix: &str) -> Id {
 }
 
 /// Takes no lock on any table.
-pub(super) async fn objects(session: &mut Lease<'_>) -> Result<BTreeMap<Id, Object>, EngineError> {
+pub(super) async fn objects(session: &mut SessionGuard<'_>) -> Result<BTreeMap<Id, Object>, EngineError> {
     let object =
         |row: &Row| (id(row, ""), Object { kind: row.text("type").to_owned(), identity: row.text("identity").to_owned() });
     Ok(session.rows(OBJECTS).await?.iter().map(object).collect())
@@ -50,7 +50,7 @@ impl std::fmt::Display for Object {
 }
 
 impl Graph {
-    pub(super) async fn read(session: &mut Lease<'_>) -> Result<Self, EngineError> {
+    pub(super) async fn read(session: &mut SessionGuard<'_>) -> Result<Self, EngineError> {
         let mut graph = Self { objects: objects(session).await?, ..Self::default() };
         for row in session.rows(EDGES).await? {
             let (from, to, kind) = (id(&row, ""), id(&row, "ref"), row.parse("deptype").unwrap_or('n'));
@@ -91,7 +91,7 @@ impl Graph {
     }
 
     /// The objects that have a statement of their own: no row type, array type or member of an extension.
-    pub(super) fn named<'a>(&'a self, ids: &'a Ids) -> impl Iterator<Item = &'a Object> {
+    pub(super) fn top_level<'a>(&'a self, ids: &'a Ids) -> impl Iterator<Item = &'a Object> {
         ids.iter().filter(|id| edges(&self.uses, **id, "ieP").next().is_none()).map(|id| &self.objects[id])
     }
 }
@@ -101,9 +101,9 @@ fn edges<'a>(all: &'a BTreeMap<Id, Vec<(Id, char)>>, id: Id, kinds: &'a str) -> 
 }
 
 fn closure(start: &Ids, next: impl Fn(Id) -> Vec<Id>) -> Ids {
-    let (mut found, mut waiting) = (start.clone(), Vec::from_iter(start.iter().copied()));
-    while let Some(id) = waiting.pop() {
-        waiting.extend(next(id).into_iter().filter(|other| found.insert(*other)));
+    let (mut found, mut queue) = (start.clone(), Vec::from_iter(start.iter().copied()));
+    while let Some(id) = queue.pop() {
+        queue.extend(next(id).into_iter().filter(|other| found.insert(*other)));
     }
     found
 }

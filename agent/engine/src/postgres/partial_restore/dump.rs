@@ -1,7 +1,7 @@
 //! A logical dump of a whole server: its roles, then each database as a partial restore writes it into a file.
 
 use super::script::{Source, Step};
-use super::{DOING, SHORT, database};
+use super::{ACTION, SHORT_TIMEOUT, database};
 use crate::error::EngineError;
 use crate::host::Host;
 use crate::partial_restore::{Part, PartialRestore as _, Report, STAGING, Script};
@@ -14,14 +14,14 @@ const INITIAL: [&str; 2] = ["postgres", "template1"];
 
 pub(super) async fn write(server: &Postgres, host: &dyn Host, mut script: Script<'_>) -> Result<Report, EngineError> {
     // The initial databases come last, so that a load into a server that is not empty stops before it changes them.
-    let all = "SELECT datname AS name FROM pg_database WHERE datconnlimit <> -2 AND datname <> 'template0' ORDER BY 1";
-    let mut databases = server.ask_in("postgres", all).await?;
+    let sql = "SELECT datname AS name FROM pg_database WHERE datconnlimit <> -2 AND datname <> 'template0' ORDER BY 1";
+    let mut databases = server.names_in("postgres", sql).await?;
     databases.retain(|name| name != STAGING);
     databases.sort_by_key(|name| INITIAL.contains(&name.as_str()));
     for name in &databases {
         server.find(&Part { database: name.clone(), schema: String::new(), table: None }).await?;
     }
-    let roles = accounts::script(&mut server.quietly_in("postgres").connect(Call::new(DOING, SHORT)).await?).await?;
+    let roles = accounts::script(&mut server.admin_in("postgres").connect(Call::new(ACTION, SHORT_TIMEOUT)).await?).await?;
     script.write(format!("\\set ON_ERROR_STOP on\nSET client_encoding = 'UTF8';\n{roles}")).await?;
     let mut report = Report::default();
     for name in &databases {
@@ -30,7 +30,7 @@ pub(super) async fn write(server: &Postgres, host: &dyn Host, mut script: Script
         if INITIAL.contains(&name.as_str()) {
             plan.steps.splice(..1, [Step::Sql(format!("\\connect {name}\n")), Step::Dump(Vec::new())]);
         }
-        let target = server.quietly_in(name);
+        let target = server.admin_in(name);
         plan.write(&mut Source::connect(host, &server.config, &target).await?, &mut script).await?;
         // A database may be read-only by default, and the next one is created from this session.
         script.write("\n\\connect postgres\n").await?;

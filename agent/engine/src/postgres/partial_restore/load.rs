@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::script::{Contents, Plan, Source};
-use super::{DOING, LONG};
+use super::{ACTION, LONG_TIMEOUT};
 use crate::error::{EngineError, Fault};
 use crate::partial_restore::{Primary, STAGING};
 use crate::postgres::as_owner::{Archive, Ids, OwnerLogin, RestoreTarget};
-use crate::postgres::session::{Call, Lease};
+use crate::postgres::session::{Call, SessionGuard};
 use crate::postgres::{Postgres, compare};
 
 /// The work around the transaction that loads a table.
@@ -34,9 +34,9 @@ impl TableLoad {
         live: &Postgres,
         primary: &Primary<'_>,
     ) -> Result<(), EngineError> {
-        let to = RestoreTarget { admin: live.quietly_in(&plan.database), is_live: true };
+        let to = RestoreTarget { admin: live.admin_in(&plan.database), is_live: true };
         let archive = source.archive(&plan.options, Contents::Schema).await?;
-        let mut admin = to.admin.connect(Call::new(DOING, LONG)).await?;
+        let mut admin = to.admin.connect(Call::new(ACTION, LONG_TIMEOUT)).await?;
         let loaded = async {
             admin.run(&self.create_schemas).await?;
             archive.restore(&mut source.session, &to, &archive.toc.select(&self.missing)).await?;
@@ -58,7 +58,7 @@ impl TableLoad {
     }
 
     /// Only a superuser can repeat what another role has granted.
-    async fn finish(&self, archive: &Archive<'_>, source: &mut Lease<'_>, to: &RestoreTarget) -> Result<(), EngineError> {
+    async fn finish(&self, archive: &Archive<'_>, source: &mut SessionGuard<'_>, to: &RestoreTarget) -> Result<(), EngineError> {
         let mut entries = archive.toc.select(&self.parts);
         entries.retain(|entry| entry.is_acl());
         entries.extend(archive.toc.select(&self.statistics));
@@ -66,14 +66,14 @@ impl TableLoad {
     }
 
     /// Nothing cascades, so an object that a client has begun to use stays.
-    async fn undo(&self, admin: &mut Lease<'_>) {
-        let mut left: Vec<&String> = self.undo.iter().collect();
+    async fn undo(&self, admin: &mut SessionGuard<'_>) {
+        let mut pending: Vec<&String> = self.undo.iter().collect();
         loop {
-            let tried = left.len();
-            for statement in std::mem::take(&mut left) {
-                left.extend(admin.run(statement).await.is_err().then_some(statement));
+            let tried = pending.len();
+            for statement in std::mem::take(&mut pending) {
+                pending.extend(admin.run(statement).await.is_err().then_some(statement));
             }
-            if left.len() == tried {
+            if pending.len() == tried {
                 return;
             }
         }
@@ -82,18 +82,22 @@ impl TableLoad {
 
 /// Loads the staging database, compares it, and runs `publish`, which gives it its name.
 pub(super) async fn database(plan: &Plan, source: &mut Source<'_>, live: &Postgres, publish: &str) -> Result<(), EngineError> {
-    let (home, call) = (live.quietly_in("postgres").without("synchronous_commit"), Call::new(DOING, LONG));
-    let to = RestoreTarget { admin: live.quietly_in(STAGING), is_live: false };
+    let (admin, call) = (live.admin_in("postgres").without("synchronous_commit"), Call::new(ACTION, LONG_TIMEOUT));
+    let to = RestoreTarget { admin: live.admin_in(STAGING), is_live: false };
     let archive = source.archive(&plan.options, Contents::SchemaAndRows).await?;
-    archive.create_database(&mut source.session, &home).await?;
+    archive.create_database(&mut source.session, &admin).await?;
     archive.restore(&mut source.session, &to, &archive.toc.all()).await?;
     if let Some(object) = difference(plan, &mut source.session, to.admin.connect(call).await?).await? {
         return Err(call.error(Fault::Server, format!("the copy differs from the backup: {object}")));
     }
-    home.connect(call).await?.run(publish).await
+    admin.connect(call).await?.run(publish).await
 }
 
-async fn difference(plan: &Plan, source: &mut Lease<'_>, mut copy: Lease<'_>) -> Result<Option<String>, EngineError> {
+async fn difference(
+    plan: &Plan,
+    source: &mut SessionGuard<'_>,
+    mut copy: SessionGuard<'_>,
+) -> Result<Option<String>, EngineError> {
     for (relation, digest) in &plan.digests {
         if relation.digest(&mut copy).await? != *digest {
             return Ok(Some(format!("the rows of {}", relation.name)));

@@ -3,12 +3,12 @@
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-use regent_supervisor::protocol::{Ask, FileContent, Job, Tool};
+use regent_supervisor::protocol::{FileContent, Job, Rpc, Tool};
 use regent_sys::fs::{OpenOptions, open_fifo};
 use tokio::net::unix::pipe;
 
 use super::load::TableLoad;
-use super::{DOING, LONG, SHORT, names};
+use super::{ACTION, LONG_TIMEOUT, SHORT_TIMEOUT, names};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::host::Host;
@@ -17,9 +17,9 @@ use crate::postgres::as_owner::{Archive, Ids};
 use crate::postgres::compare;
 use crate::postgres::compare::{Relation, assertion, exact_script};
 use crate::postgres::directory::run_job;
-use crate::postgres::session::{Call, Lease, Target, ToolLogin, literal};
+use crate::postgres::session::{Call, SessionGuard, Target, ToolLogin, literal};
 
-const BUFFER: usize = 256 << 10;
+const BUFFER_SIZE: usize = 256 << 10;
 
 /// What an archive holds.
 #[derive(Clone, Copy)]
@@ -34,7 +34,7 @@ pub(super) struct Plan {
     /// For every run of `pg_dump`.
     pub(super) options: Vec<String>,
     pub(super) steps: Vec<Step>,
-    /// What the relations hold in the backup.
+    /// The digest of each relation in the backup.
     pub(super) digests: Vec<(Relation, String)>,
     pub(super) load: Load,
     pub(super) report: Report,
@@ -57,20 +57,20 @@ pub(super) enum Step {
 }
 
 impl Plan {
-    pub(super) fn of(database: &str, load: Load) -> Self {
+    pub(super) fn new(database: &str, load: Load) -> Self {
         let options = ["--no-password", "--no-publications", "--no-subscriptions", "--strict-names"].map(str::to_owned).to_vec();
         Self { database: database.to_owned(), options, steps: Vec::new(), digests: Vec::new(), load, report: Report::default() }
     }
 
-    /// Adds a check that the relations which meet `condition` hold what they hold in `session`.
+    /// Adds a check that the relations which meet `condition` have the same rows as in `session`.
     pub(super) async fn check_rows(
         &mut self,
-        session: &mut Lease<'_>,
+        session: &mut SessionGuard<'_>,
         condition: &str,
-        more: Option<Relation>,
+        extra: Option<Relation>,
     ) -> Result<(), EngineError> {
         let mut sql = exact_script();
-        for relation in compare::relations(session, condition).await?.into_iter().chain(more) {
+        for relation in compare::relations(session, condition).await?.into_iter().chain(extra) {
             let Relation { name, query, .. } = &relation;
             let digest = relation.digest(session).await.map_err(|error| error.about(name))?;
             sql += &assertion(&format!(
@@ -90,7 +90,7 @@ impl Plan {
     }
 
     /// The same for definitions.
-    pub(super) async fn check_definitions(&mut self, session: &mut Lease<'_>, condition: &str) -> Result<(), EngineError> {
+    pub(super) async fn check_definitions(&mut self, session: &mut SessionGuard<'_>, condition: &str) -> Result<(), EngineError> {
         let rows = session.rows(&compare::definitions(condition)).await?;
         let expected: Vec<String> =
             rows.iter().map(|row| format!("({}, {})", literal(row.text("name")), literal(row.text("digest")))).collect();
@@ -114,7 +114,7 @@ impl Plan {
         Ok(())
     }
 
-    /// Has `psql` run the script in a database of the primary.
+    /// Runs the script with `psql` in a database of the primary.
     pub(super) async fn load(
         &self,
         source: &mut Source<'_>,
@@ -124,25 +124,29 @@ impl Plan {
         let fifo = primary.loader_dir.join(FIFO);
         let mut pipe = open_fifo(&fifo, OpenOptions::new().read(true).write(true))
             .and_then(pipe::Sender::from_file)
-            .map_err(|error| broken(&error))?;
+            .map_err(|error| pipe_error(&error))?;
         let args = ["--no-password", "--no-psqlrc", "--quiet", "--output=/dev/null", "--set=ON_ERROR_STOP=1"].map(str::to_owned);
-        let loaded =
-            run_job(primary.loader, "load the copy", job(Tool::Psql, args.into(), (env, vec![secret]), [Some(fifo), None]), LONG);
+        let loaded = run_job(
+            primary.loader,
+            "load the copy",
+            job(Tool::Psql, args.into(), (env, vec![secret]), [Some(fifo), None]),
+            LONG_TIMEOUT,
+        );
         let written = async {
             let mut script = Script(&mut pipe);
             self.write(source, &mut script).await?;
             // The pipe stays open, so a script that breaks off never looks complete.
             script.write("\\quit\n").await
         };
-        let done = tokio::try_join!(loaded, written);
-        if done.is_err() {
-            let _ended = primary.loader.ask(Ask::CancelJob, SHORT).await;
+        let result = tokio::try_join!(loaded, written);
+        if result.is_err() {
+            let _ended = primary.loader.ask(Rpc::CancelJob, SHORT_TIMEOUT).await;
         }
-        done.map(drop)
+        result.map(drop)
     }
 }
 
-/// A query for what a dump lacks of the relations that meet `condition`.
+/// A query for what a dump omits from the relations that meet `condition`.
 fn not_dumped(condition: &str) -> String {
     let kinds = [
         (
@@ -153,7 +157,9 @@ fn not_dumped(condition: &str) -> String {
         ("the column order of %s: inherited columns come first", &format!("oid IN ({})", compare::REORDERED)),
     ];
     kinds
-        .map(|(text, is)| format!("SELECT format('{text}', oid::regclass) AS name FROM pg_class WHERE {is} AND {condition}"))
+        .map(|(text, filter)| {
+            format!("SELECT format('{text}', oid::regclass) AS name FROM pg_class WHERE {filter} AND {condition}")
+        })
         .join(" UNION ALL ")
 }
 
@@ -162,12 +168,12 @@ pub(super) struct Source<'a> {
     host: &'a dyn Host,
     config: &'a Config,
     login: ToolLogin,
-    pub(super) session: Lease<'a>,
+    pub(super) session: SessionGuard<'a>,
 }
 
 impl<'a> Source<'a> {
     pub(super) async fn connect(host: &'a dyn Host, config: &'a Config, target: &'a Target) -> Result<Self, EngineError> {
-        let mut session = target.connect(Call::new(DOING, LONG)).await?;
+        let mut session = target.connect(Call::new(ACTION, LONG_TIMEOUT)).await?;
         let login = target.for_tool(config.run_dir.join("part.pgpass"), &session.default_options().await?);
         Ok(Self { host, config, login, session })
     }
@@ -182,8 +188,8 @@ impl<'a> Source<'a> {
         let args =
             [options, &["--no-password", "--no-sync", "--format=custom", option, "--file", &file].map(str::to_owned)].concat();
         let (env, secret) = self.login.clone();
-        run_job(self.host, "dump the backup", job(Tool::PgDump, args, (env, vec![secret]), [None, None]), LONG).await?;
-        let mut archive = Archive::open((self.host, &self.config.run_dir), &mut self.session, file, LONG).await?;
+        run_job(self.host, "dump the backup", job(Tool::PgDump, args, (env, vec![secret]), [None, None]), LONG_TIMEOUT).await?;
+        let mut archive = Archive::open((self.host, &self.config.run_dir), &mut self.session, file, LONG_TIMEOUT).await?;
         // `pg_dump` ignores this option for an archive.
         archive.options.extend(options.iter().find(|option| *option == "--no-tablespaces").cloned());
         Ok(archive)
@@ -208,23 +214,24 @@ impl<'a> Source<'a> {
         // Open for writing too, so that only the end of the job means that all was written.
         let pipe = open_fifo(&fifo, OpenOptions::new().read(true).write(true))
             .and_then(pipe::Receiver::from_file)
-            .map_err(|error| broken(&error))?;
+            .map_err(|error| pipe_error(&error))?;
         let job = job(tool, args, (env, input.into_iter().chain([secret]).collect()), [None, Some(fifo)]);
-        let (mut ended, mut buffer) = (std::pin::pin!(run_job(self.host, "dump the backup", job, LONG)), vec![0; BUFFER]);
+        let (mut ended, mut buffer) =
+            (std::pin::pin!(run_job(self.host, "dump the backup", job, LONG_TIMEOUT)), vec![0; BUFFER_SIZE]);
         loop {
             tokio::select! {
                 ended = &mut ended => break drop(ended?),
                 ready = pipe.readable() => match ready.and_then(|()| pipe.try_read(&mut buffer)) {
                     Ok(read) => script.write(&buffer[..read]).await?,
                     Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                    Err(error) => return Err(broken(&error)),
+                    Err(error) => return Err(pipe_error(&error)),
                 },
             }
         }
-        // Past the runtime, whose readiness may not show the last bytes yet.
+        // Read directly, because tokio's readiness may not show the last bytes yet.
         buffer.clear();
         match pipe.into_nonblocking_fd().and_then(|fd| std::io::Read::read_to_end(&mut std::fs::File::from(fd), &mut buffer)) {
-            Err(error) if error.kind() != ErrorKind::WouldBlock => Err(broken(&error)),
+            Err(error) if error.kind() != ErrorKind::WouldBlock => Err(pipe_error(&error)),
             _ => script.write(buffer).await,
         }
     }
@@ -233,9 +240,9 @@ impl<'a> Source<'a> {
 type Login = (Vec<(String, String)>, Vec<FileContent>);
 
 fn job(tool: Tool, args: Vec<String>, (env, secrets): Login, [stdin, stdout]: [Option<PathBuf>; 2]) -> Job {
-    Job::Tool { tool, args, env, secrets, stdin, stdout, timeout_ms: LONG.as_secs() * 1000 }
+    Job::Tool { tool, args, env, secrets, stdin, stdout, timeout_ms: LONG_TIMEOUT.as_secs() * 1000 }
 }
 
-fn broken(error: &std::io::Error) -> EngineError {
-    EngineError::new(DOING, Fault::Tool, format!("cannot use the pipe: {error}"))
+fn pipe_error(error: &std::io::Error) -> EngineError {
+    EngineError::new(ACTION, Fault::Tool, format!("cannot use the pipe: {error}"))
 }

@@ -1,38 +1,39 @@
 //! The plan for one table with its partitions and child tables.
 //!
-//! The table is first cut loose on the temporary server, so that its dump names nothing that the primary must not be told.
+//! The table is first detached from other objects on the temporary server, so that its dump refers to nothing that must not be
+//! restored on the primary.
 
 use std::collections::BTreeSet;
 
 use super::dependencies::{self, Graph, Object};
 use super::load::TableLoad;
 use super::script::{Load, Plan, Step};
-use super::{DOING, LONG, SHORT, check_roles, names, qualified};
+use super::{ACTION, LONG_TIMEOUT, SHORT_TIMEOUT, check_roles, names, qualified};
 use crate::error::{EngineError, Fault};
 use crate::partial_restore::Part;
 use crate::postgres::as_owner::{Ids, RELATIONS};
 use crate::postgres::compare::exact_script;
-use crate::postgres::session::{Call, Lease, identifier, literal};
+use crate::postgres::session::{Call, SessionGuard, identifier, literal};
 use crate::postgres::{Postgres, user_code};
 
-/// Kinds of object that follow a copy into its schema.
+/// The kinds of object that move with a copy into its schema.
 const MOVABLE: [&str; 8] =
     ["aggregate", "collation", "function", "operator", "sequence", "text search configuration", "text search dictionary", "type"];
 const STATISTICS: &str = "statistics object";
 
 struct Planner<'a> {
-    session: Lease<'a>,
-    /// The primary's objects. `None` for a file, whose reader is taken to have them all.
+    session: SessionGuard<'a>,
+    /// The primary's objects. `None` when writing a file, whose target server is assumed to have them all.
     live: Option<BTreeSet<Object>>,
     tables: Ids,
     /// Their OIDs as an SQL list.
-    list: String,
+    oids: String,
     is_copy: bool,
     plan: Plan,
 }
 
 /// A query for the OID of a table and of each descendant, as `name`.
-pub(super) fn family(schema: &str, table: &str) -> String {
+pub(super) fn hierarchy_sql(schema: &str, table: &str) -> String {
     format!(
         "WITH RECURSIVE t (name) AS (SELECT {}::regclass::oid UNION SELECT inhrelid FROM pg_inherits JOIN t ON inhparent = name) TABLE t",
         literal(&qualified(schema, table))
@@ -45,26 +46,27 @@ pub(super) async fn plan(
     (part, table): (&Part, &str),
     into: &str,
 ) -> Result<Plan, EngineError> {
-    let target = source.quietly_in(&part.database);
-    let mut session = target.connect(Call::new(DOING, LONG)).await?;
-    let oids = names(&mut session, &family(&part.schema, table)).await?;
+    let target = source.admin_in(&part.database);
+    let mut session = target.connect(Call::new(ACTION, LONG_TIMEOUT)).await?;
+    let oids = names(&mut session, &hierarchy_sql(&part.schema, table)).await?;
     let tables = oids.iter().filter_map(|oid| Some((RELATIONS, oid.parse().ok()?))).collect();
     let mut planner = Planner {
         session,
         live: None,
         tables,
-        list: oids.join(", "),
+        oids: oids.join(", "),
         is_copy: into != part.schema,
-        plan: Plan::of(&part.database, Load::Table(TableLoad::default())),
+        plan: Plan::new(&part.database, Load::Table(TableLoad::default())),
     };
     if let Some(live) = live {
-        let objects = dependencies::objects(&mut live.quietly_in(&part.database).connect(Call::new(DOING, SHORT)).await?).await?;
+        let objects =
+            dependencies::objects(&mut live.admin_in(&part.database).connect(Call::new(ACTION, SHORT_TIMEOUT)).await?).await?;
         planner.live = Some(objects.into_values().collect());
     }
     let owner = planner.owner().await?;
     let resume_folding = user_code::stop_folding(&mut planner.session).await?;
     let attach = planner.detach().await?;
-    planner.cut_ties().await?;
+    planner.drop_links().await?;
     if planner.is_copy {
         planner.create_schema_of_copy(into, &qualified(&part.schema, table)).await?;
         planner.move_into(into).await?;
@@ -95,13 +97,13 @@ impl Planner<'_> {
             "SELECT DISTINCT CASE WHEN NOT rolsuper THEN rolname END AS name FROM pg_class c JOIN pg_database ON datname = current_database() \
              JOIN pg_roles r ON r.oid = CASE relowner WHEN 'pg_database_owner'::regrole::oid THEN datdba ELSE relowner END \
              WHERE c.oid IN ({0}) OR NOT {1} AND c.oid IN (SELECT inhparent FROM pg_inherits WHERE inhrelid IN ({0}))",
-            self.list, self.is_copy
+            self.oids, self.is_copy
         );
         let owners = names(&mut self.session, &owners).await?;
         if owners.len() > 1 && self.live.is_some() {
-            let why = "the table and its partitions or parent have different owners: restore the whole database, \
+            let reason = "the table and its partitions or parent have different owners: restore the whole database, \
                 or each partition into another schema";
-            return Err(EngineError::new(DOING, Fault::Refused, why));
+            return Err(EngineError::new(ACTION, Fault::Refused, reason));
         }
         Ok(owners.into_iter().filter(|name| !name.is_empty()).collect())
     }
@@ -114,17 +116,18 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Detaches the tables from parents outside the family. Returns the statement that attaches a partition again, once it has its indexes.
+    /// Detaches the tables from parents that are not restored. Returns the statement that reattaches a partition once it has its
+    /// indexes.
     async fn detach(&mut self) -> Result<String, EngineError> {
         let parents = format!(
             "SELECT inhparent::regclass AS parent, inhrelid::regclass AS child, pg_get_expr(relpartbound, oid) AS bound \
              FROM pg_inherits JOIN pg_class ON oid = inhrelid WHERE inhrelid IN ({0}) AND inhparent NOT IN ({0})",
-            self.list
+            self.oids
         );
         let mut attach = String::new();
         for row in self.session.rows(&parents).await? {
             let (parent, child) = (row.text("parent"), row.text("child"));
-            let returns = !self.is_copy && self.exists(&Object { kind: "table".to_owned(), identity: parent.to_owned() });
+            let reattach = !self.is_copy && self.exists(&Object { kind: "table".to_owned(), identity: parent.to_owned() });
             if let Some(bound) = row.optional("bound") {
                 // A partition whose rows are referenced cannot be detached.
                 let keys = format!(
@@ -134,22 +137,22 @@ impl Planner<'_> {
                 );
                 self.run_each(&keys).await?;
                 self.session.run(&format!("ALTER TABLE {parent} DETACH PARTITION {child}")).await?;
-                attach.extend(returns.then(|| format!("ALTER TABLE {parent} ATTACH PARTITION {child} {bound};\n")));
-            } else if !returns {
+                attach.extend(reattach.then(|| format!("ALTER TABLE {parent} ATTACH PARTITION {child} {bound};\n")));
+            } else if !reattach {
                 self.session.run(&format!("ALTER TABLE {child} NO INHERIT {parent}")).await?;
             }
-            self.plan.report.left_out.extend((!returns).then(|| format!("the link from {child} to its parent {parent}")));
+            self.plan.report.left_out.extend((!reattach).then(|| format!("the link from {child} to its parent {parent}")));
         }
         Ok(attach)
     }
 
     /// Drops foreign keys, triggers and rules: all of them for a copy, otherwise those that need a table which is gone.
-    async fn cut_ties(&mut self) -> Result<(), EngineError> {
+    async fn drop_links(&mut self) -> Result<(), EngineError> {
         let graph = Graph::read(&mut self.session).await?;
         let parts = graph.parts(&self.tables);
         let dependents = if self.is_copy { Ids::new() } else { graph.dependents(&parts) };
-        let lost = graph.named(&dependents).filter(|object| self.live.is_none() || !self.exists(object));
-        let published = graph.named(&parts).filter(|object| object.kind == "publication relation");
+        let lost = graph.top_level(&dependents).filter(|object| self.live.is_none() || !self.exists(object));
+        let published = graph.top_level(&parts).filter(|object| object.kind == "publication relation");
         let left_out: Vec<String> = lost.chain(published).map(Object::to_string).collect();
         self.plan.report.left_out.extend(left_out);
         // The catalog does not record that an OID in a row names a large object.
@@ -157,30 +160,30 @@ impl Planner<'_> {
             "SELECT format('the large objects that %s.%I may refer to: restore the whole database for them', attrelid::regclass, attname) \
              AS name FROM pg_attribute JOIN pg_type t ON t.oid = atttypid WHERE attrelid IN ({}) AND attnum > 0 \
              AND 'oid'::regtype::oid IN (t.oid, typbasetype, typelem) AND EXISTS (SELECT FROM pg_largeobject_metadata)",
-            self.list
+            self.oids
         );
         self.plan.report.left_out.extend(super::names(&mut self.session, &large_objects).await?);
-        let ties = format!(
+        let links = format!(
             "SELECT tableoid AS classid, oid AS objid, format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname) AS cut \
                 FROM pg_constraint WHERE conrelid IN ({0}) AND contype = 'f' AND conparentid = 0 \
              UNION ALL SELECT tableoid, oid, format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass) \
                 FROM pg_trigger WHERE tgrelid IN ({0}) AND NOT tgisinternal AND tgparentid = 0 \
              UNION ALL SELECT tableoid, oid, format('DROP RULE %I ON %s', rulename, ev_class::regclass) FROM pg_rewrite WHERE ev_class IN ({0})",
-            self.list
+            self.oids
         );
-        for tie in self.session.rows(&ties).await? {
-            let id = dependencies::id(&tie, "");
+        for link in self.session.rows(&links).await? {
+            let id = dependencies::id(&link, "");
             let needs = graph.needs(&Ids::from([id]), &parts, |object| self.exists(object));
-            if self.is_copy || graph.named(&needs).any(|object| object.has_rows() && !self.exists(object)) {
-                self.session.run(tie.text("cut")).await?;
+            if self.is_copy || graph.top_level(&needs).any(|object| object.has_rows() && !self.exists(object)) {
+                self.session.run(link.text("cut")).await?;
                 self.plan.report.left_out.push(graph.objects[&id].to_string());
             }
         }
-        // A sequence that another table owns comes without that table.
+        // A sequence that another table owns is restored without that table.
         self.run_each(&format!(
             "SELECT format('ALTER SEQUENCE %s OWNED BY NONE', seqrelid::regclass) AS name FROM pg_sequence JOIN pg_depend ON objid = seqrelid \
              WHERE classid = {RELATIONS} AND deptype = 'a' AND refobjid NOT IN ({})",
-            self.list
+            self.oids
         ))
         .await
     }
@@ -206,15 +209,15 @@ impl Planner<'_> {
             "SELECT format('DROP TABLE IF EXISTS %I.%I CASCADE', {0}, relname) FROM pg_class c \
                 JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid IN ({1}) AND nspname <> {0}",
             literal(schema),
-            self.list
+            self.oids
         ))
         .await?;
         let graph = Graph::read(&mut self.session).await?;
         let parts = graph.parts(&self.tables);
         let stays = |object: &Object| object.kind != "sequence" && self.exists(object);
         let needs = graph.needs(&parts, &parts, stays);
-        let own = graph.named(&parts).filter(|object| ["table", "foreign table", STATISTICS].contains(&object.kind.as_str()));
-        let needed = graph.named(&needs).filter(|object| !stays(object) && MOVABLE.contains(&object.kind.as_str()));
+        let own = graph.top_level(&parts).filter(|object| ["table", "foreign table", STATISTICS].contains(&object.kind.as_str()));
+        let needed = graph.top_level(&needs).filter(|object| !stays(object) && MOVABLE.contains(&object.kind.as_str()));
         let mut moved: Vec<&Object> = own.chain(needed).collect();
         // The identity of a function names its argument types.
         moved.sort_by_key(|object| !object.identity.ends_with(')'));
@@ -228,22 +231,22 @@ impl Planner<'_> {
 
     /// The objects outside `parts` that the restore must create. Refuses what cannot be loaded.
     fn missing(&mut self, graph: &Graph, parts: &Ids) -> Result<Ids, EngineError> {
-        // A file brings its sequences, and the schema of a copy.
+        // A file includes its sequences, and the schema of a copy.
         let in_file =
             |object: &Object| self.live.is_none() && self.is_copy && ["schema", "sequence"].contains(&object.kind.as_str());
         let exists = |object: &Object| self.exists(object) && !in_file(object);
         let (shared, missing): (Ids, Ids) = graph.needs(parts, parts, exists).iter().partition(|id| exists(&graph.objects[id]));
-        let refuse = |why: String| Err(EngineError::new(DOING, Fault::Refused, why));
-        if let Some(table) = graph.named(&missing).find(|object| object.has_rows()) {
+        let refuse = |reason: String| Err(EngineError::new(ACTION, Fault::Refused, reason));
+        if let Some(table) = graph.top_level(&missing).find(|object| object.has_rows()) {
             return refuse(format!("it depends on {table}, which the cluster lacks: restore that first, or the whole database"));
         }
-        let mut own = parts.iter().filter(|id| id.0 == RELATIONS).map(|id| &graph.objects[id]);
-        if let Some(taken) =
-            own.find(|object| self.live.is_some() && self.exists(object) && !object.identity.starts_with("pg_toast."))
+        let mut relations = parts.iter().filter(|id| id.0 == RELATIONS).map(|id| &graph.objects[id]);
+        if let Some(conflict) =
+            relations.find(|object| self.live.is_some() && self.exists(object) && !object.identity.starts_with("pg_toast."))
         {
-            return refuse(format!("{taken} exists already: rename it first, or name another schema by --as"));
+            return refuse(format!("{conflict} exists already: rename it first, or name another schema by --as"));
         }
-        let listed = |ids| graph.named(ids).filter(|object| object.kind != "schema").map(Object::to_string).collect();
+        let listed = |ids| graph.top_level(ids).filter(|object| object.kind != "schema").map(Object::to_string).collect();
         self.plan.report.also_restored = listed(&missing);
         if self.is_copy || self.live.is_none() {
             self.plan.report.shared = listed(&shared);
@@ -276,7 +279,7 @@ impl Planner<'_> {
             let set = format!("format('SELECT setval(%L, %L, %L);', {}, last_value, is_called)", literal(identity));
             set_sequences.extend(names(&mut self.session, &format!("SELECT {set} AS name FROM {identity}")).await?);
         }
-        let undo = graph.named(&missing).map(|object| format!("DROP {object}")).collect();
+        let undo = graph.top_level(&missing).map(|object| format!("DROP {object}")).collect();
         let missing = &missing - &schemas;
         self.plan.load = Load::Table(TableLoad { owner, parts, statistics, create_schemas, missing, set_sequences, undo });
         Ok(restored)

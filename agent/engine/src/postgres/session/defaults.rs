@@ -1,6 +1,6 @@
 //! Keeps `ALTER DATABASE … SET`, which the owner of a database may run, from affecting Regent's sessions.
 
-use super::Lease;
+use super::SessionGuard;
 use crate::error::EngineError;
 
 /// Gives each such parameter its built-in default. `default_text_search_config` stays, because only users' code reads it.
@@ -20,7 +20,7 @@ pub(crate) const TOOL_OPTIONS: &str = "-c role=none -c statement_timeout=0 -c lo
     -c idle_in_transaction_session_timeout=0 -c default_transaction_read_only=off -c array_nulls=on \
     -c transform_null_equals=off -c quote_all_identifiers=off";
 
-impl Lease<'_> {
+impl SessionGuard<'_> {
     /// The `PGOPTIONS` that do the same as [`RESET`] for a client program in this session's database.
     pub(crate) async fn default_options(&mut self) -> Result<String, EngineError> {
         let rows = self.rows(OPTIONS).await?;

@@ -14,7 +14,6 @@ pub(super) fn from_sqlx(call: &Call, error: &sqlx::Error) -> EngineError {
     }
 }
 
-/// What kind of fault an SQLSTATE means.
 fn classify(code: &str, message: &str) -> Fault {
     match code {
         "53300" => Fault::TooManyConnections,
@@ -23,7 +22,7 @@ fn classify(code: &str, message: &str) -> Fault {
         "58030" => Fault::DiskFailed,
         "25006" => Fault::ReadOnly,
         "55000" if message.contains("recovery is in progress") => Fault::ReadOnly,
-        // The server starts, ends, or has ended our session.
+        // The server is starting or stopping, or has terminated the session.
         "57P01" | "57P02" | "57P03" | "57P05" | "08006" | "08003" | "08001" => Fault::Unreachable,
         "57014" => Fault::Timeout,
         "55P03" => Fault::Refused,
@@ -39,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_are_told_apart_by_sqlstate() {
+    fn faults_are_classified_by_sqlstate() {
         assert_eq!(classify("53300", "sorry, too many clients already"), Fault::TooManyConnections);
         assert_eq!(classify("28P01", "password authentication failed"), Fault::Denied);
         assert_eq!(classify("53100", "could not extend file"), Fault::DiskFull);

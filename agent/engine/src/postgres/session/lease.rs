@@ -15,16 +15,15 @@ pub(crate) struct PersistentConnection {
     slot: Mutex<Option<PgConnection>>,
 }
 
-/// The right to use a connection, for one call.
-pub(crate) struct Lease<'a> {
+/// Exclusive use of a connection for one call.
+pub(crate) struct SessionGuard<'a> {
     call: Call,
     target: &'a Target,
     slot: Slot<'a>,
-    /// Nothing was asked on this connection in this call: if it turns out to be dead, another is opened.
-    stale: bool,
+    /// The connection is reused and has run no statement in this call. If it turns out to be dead, it is reopened.
+    may_be_stale: bool,
 }
 
-/// How a statement reaches the server.
 #[derive(Clone, Copy)]
 enum QueryProtocol {
     Simple,
@@ -32,21 +31,17 @@ enum QueryProtocol {
 }
 
 enum Slot<'a> {
-    Kept(MutexGuard<'a, Option<PgConnection>>),
-    Own(Option<PgConnection>),
+    Persistent(MutexGuard<'a, Option<PgConnection>>),
+    Owned(Option<PgConnection>),
 }
-
-// === impl Target ===
 
 impl Target {
-    /// Opens a connection that ends with the lease.
-    pub(crate) async fn connect(&self, call: Call) -> Result<Lease<'_>, EngineError> {
+    /// Opens a connection that closes when the returned value is dropped.
+    pub(crate) async fn connect(&self, call: Call) -> Result<SessionGuard<'_>, EngineError> {
         let connection = self.open(&call).await?;
-        Ok(Lease { call, target: self, slot: Slot::Own(Some(connection)), stale: false })
+        Ok(SessionGuard { call, target: self, slot: Slot::Owned(Some(connection)), may_be_stale: false })
     }
 }
-
-// === impl PersistentConnection ===
 
 impl PersistentConnection {
     /// Connects on first use.
@@ -54,60 +49,57 @@ impl PersistentConnection {
         Self { target, slot: Mutex::new(None) }
     }
 
-    /// Where it connects to.
     pub(crate) fn target(&self) -> &Target {
         &self.target
     }
 
-    /// The kept connection, or a new one. Waits for an earlier call.
-    pub(crate) async fn lock(&self, call: Call) -> Result<Lease<'_>, EngineError> {
-        let Ok(mut slot) = timeout_at(call.until, self.slot.lock()).await else {
+    /// Returns the existing connection or opens one. Waits for an earlier call to finish.
+    pub(crate) async fn lock(&self, call: Call) -> Result<SessionGuard<'_>, EngineError> {
+        let Ok(mut slot) = timeout_at(call.deadline, self.slot.lock()).await else {
             return Err(call.error(Fault::Timeout, "an earlier call still holds the connection"));
         };
-        let stale = slot.is_some();
-        if !stale {
+        let may_be_stale = slot.is_some();
+        if !may_be_stale {
             *slot = Some(self.target.open(&call).await?);
         }
-        Ok(Lease { call, target: &self.target, slot: Slot::Kept(slot), stale })
+        Ok(SessionGuard { call, target: &self.target, slot: Slot::Persistent(slot), may_be_stale })
     }
 }
 
-// === impl Lease ===
-
-impl Lease<'_> {
-    /// Runs a statement or a batch and returns all rows of all results, in order. Every statement of ours is safe to repeat:
-    /// a kept connection that turns out to be dead is replaced once.
+impl SessionGuard<'_> {
+    /// Runs a statement or batch, and returns the rows of all results in order. A dead persistent connection is reopened once,
+    /// which is safe because all of Regent's statements are idempotent.
     pub(crate) async fn rows(&mut self, sql: &str) -> Result<Vec<Row>, EngineError> {
-        self.ask(sql, QueryProtocol::Simple).await
+        self.query(sql, QueryProtocol::Simple).await
     }
 
-    /// The same for one statement that a kept connection asks again and again: the server keeps its plan, which costs many times what
-    /// the answer does. Its text never changes, and all its columns are of the type `text`.
-    pub(crate) async fn often(&mut self, sql: &str) -> Result<Vec<Row>, EngineError> {
-        self.ask(sql, QueryProtocol::Prepared).await
+    /// The same with a prepared statement, for a frequent query whose planning costs far more than its execution. Its text must
+    /// be constant, and all its columns must have the type `text`.
+    pub(crate) async fn rows_prepared(&mut self, sql: &str) -> Result<Vec<Row>, EngineError> {
+        self.query(sql, QueryProtocol::Prepared).await
     }
 
-    async fn ask(&mut self, sql: &str, way: QueryProtocol) -> Result<Vec<Row>, EngineError> {
-        let stale = std::mem::take(&mut self.stale);
-        match self.attempt(sql, way).await {
-            Err(error) if stale && error.fault == Fault::Unreachable => {
+    async fn query(&mut self, sql: &str, protocol: QueryProtocol) -> Result<Vec<Row>, EngineError> {
+        let may_be_stale = std::mem::take(&mut self.may_be_stale);
+        match self.attempt(sql, protocol).await {
+            Err(error) if may_be_stale && error.fault == Fault::Unreachable => {
                 let fresh = self.target.open(&self.call).await?;
                 *self.slot.get() = Some(fresh);
-                self.attempt(sql, way).await
+                self.attempt(sql, protocol).await
             }
             result => result,
         }
     }
 
-    async fn attempt(&mut self, sql: &str, way: QueryProtocol) -> Result<Vec<Row>, EngineError> {
+    async fn attempt(&mut self, sql: &str, protocol: QueryProtocol) -> Result<Vec<Row>, EngineError> {
         let Some(mut connection) = self.slot.get().take() else {
             return Err(self.call.error(Fault::Unreachable, "the connection was abandoned"));
         };
-        let answer = match way {
+        let reply = match protocol {
             QueryProtocol::Simple => connection.fetch_all(sqlx::raw_sql(AssertSqlSafe(sql))),
             QueryProtocol::Prepared => connection.fetch_all(sqlx::query(AssertSqlSafe(sql))),
         };
-        match timeout_at(self.call.until, answer).await {
+        match timeout_at(self.call.deadline, reply).await {
             Err(_) => Err(self.call.error(Fault::Timeout, "no answer in time")),
             Ok(Ok(rows)) => {
                 *self.slot.get() = Some(connection);
@@ -115,7 +107,7 @@ impl Lease<'_> {
             }
             Ok(Err(error)) => {
                 let failed = from_sqlx(&self.call, &error);
-                // After an error that leaves the session alive the wire is in step; after anything else it is not.
+                // The protocol stays in sync only after an SQL error that leaves the session alive.
                 if matches!(error, sqlx::Error::Database(_)) && failed.fault != Fault::Unreachable {
                     *self.slot.get() = Some(connection);
                 }
@@ -135,22 +127,21 @@ impl Lease<'_> {
         self.first(rows)
     }
 
-    /// Of an answer that must have a row.
+    /// The first row of a result that must not be empty.
     pub(crate) fn first(&self, rows: Vec<Row>) -> Result<Row, EngineError> {
         rows.into_iter().next().ok_or_else(|| self.call.error(Fault::Server, "the server returned no row"))
     }
 
-    /// The server's major version, as it said when the connection was opened.
+    /// The server's major version, as reported when the connection was opened.
     pub(crate) fn major(&mut self) -> Option<u32> {
         self.slot.get().as_ref()?.server_version_num().map(|number| number / 10_000)
     }
 
-    /// Another call goes on by the same connection.
-    pub(crate) fn go_on(&mut self, call: Call) {
+    /// Continues on the same connection with a new description and deadline.
+    pub(crate) fn set_call(&mut self, call: Call) {
         self.call = call;
     }
 
-    /// The call that this is for.
     pub(crate) fn call(&self) -> Call {
         self.call
     }
@@ -159,8 +150,8 @@ impl Lease<'_> {
 impl Slot<'_> {
     fn get(&mut self) -> &mut Option<PgConnection> {
         match self {
-            Self::Kept(guard) => guard,
-            Self::Own(slot) => slot,
+            Self::Persistent(guard) => guard,
+            Self::Owned(slot) => slot,
         }
     }
 }

@@ -7,8 +7,6 @@ use sqlx::{Column as _, Row as _};
 #[derive(Clone, Debug)]
 pub(crate) struct Row(Vec<(String, Option<String>)>);
 
-// === impl Row ===
-
 impl Row {
     pub(super) fn read(row: &PgRow) -> Self {
         let text = |index: usize| row.try_get_unchecked::<Option<String>, _>(index).unwrap_or_default();
@@ -30,7 +28,7 @@ impl Row {
         matches!(self.text(column), "t" | "true")
     }
 
-    /// The column as a number or an LSN; `None` when it is NULL or none.
+    /// The column as a number or an LSN; `None` when it is NULL or does not parse.
     pub(crate) fn parse<T: std::str::FromStr>(&self, column: &str) -> Option<T> {
         self.optional(column).and_then(|text| text.parse().ok())
     }

@@ -25,21 +25,19 @@ pub(crate) type ToolLogin = (Vec<(String, String)>, FileContent);
 pub(crate) struct Target {
     host: String,
     port: u16,
-    /// The server's socket, used instead of the port wherever it can be seen from here.
+    /// The server's socket directory, preferred to TCP if the socket is visible to this process.
     socket: Option<PathBuf>,
     user: String,
     password: Secret,
     settings: Vec<(&'static str, String)>,
     database: String,
-    /// To another member's server.
-    way: Option<Tunnel>,
-    /// By no other.
-    only_so: bool,
-    /// By TLS where the server speaks it: it may let members in by nothing else.
+    /// The tunnel to another member's server.
+    tunnel: Option<Tunnel>,
+    /// Refuse to connect without the tunnel.
+    must_verify: bool,
+    /// Use TLS if the server supports it, since it may admit members only over TLS.
     prefers_tls: bool,
 }
-
-// === impl Target ===
 
 impl Target {
     /// A server on `host:port`; each session gets the settings that keep our own statements bounded and unlogged.
@@ -51,19 +49,19 @@ impl Target {
             ("lock_timeout", "2000".to_owned()),
             ("idle_in_transaction_session_timeout", "5000".to_owned()),
             ("idle_session_timeout", "0".to_owned()),
-            // What people set for all roles: a standby refuses whatever is serializable.
+            // Overrides what users set for all roles: a standby rejects serializable transactions.
             ("default_transaction_isolation", "read committed".to_owned()),
             ("default_transaction_read_only", "off".to_owned()),
             ("search_path", "pg_catalog".to_owned()),
-            // A refused statement is an answer, and no end.
+            // A failed statement must not end the session.
             ("exit_on_error", "off".to_owned()),
-            // Compiled code, or workers for every little question, would cost a failover its time.
+            // JIT compilation or parallel workers for small queries would slow down a failover.
             ("jit", "off".to_owned()),
             ("max_parallel_workers_per_gather", "0".to_owned()),
             ("password_encryption", "scram-sha-256".to_owned()),
-            // The list of WAL segments has room.
+            // Enough for the list of WAL segments.
             ("work_mem", "4MB".to_owned()),
-            // A library that is missing keeps everybody out.
+            // A missing library would prevent every login.
             ("local_preload_libraries", String::new()),
         ];
         Self {
@@ -74,29 +72,28 @@ impl Target {
             password: password.clone(),
             settings,
             database: "postgres".to_owned(),
-            way: None,
-            only_so: false,
+            tunnel: None,
+            must_verify: false,
             prefers_tls: false,
         }
     }
 
-    /// Another member's server, as a replica of this member: verified, where that can be; else it must know the password itself. Outside
-    /// of the cluster the rules are people's.
+    /// Another member's server, with this member's replication account. Its certificate is verified if possible. Otherwise it
+    /// must prove that it knows the password, except for an external server, whose authentication the user controls.
     pub(crate) fn to_member(config: &Config, member: Option<MemberId>, host: &str, port: u16) -> Self {
-        let way = member.and_then(|member| {
-            let verified = config.wire.way(EngineKind::Postgres, member, host, port);
-            verified.or_else(|| (!member.is_outside()).then(|| Tunnel::wary(host, port)))
+        let tunnel = member.and_then(|member| {
+            let verified = config.wire.tunnel(EngineKind::Postgres, member, host, port);
+            verified.or_else(|| (!member.is_source()).then(|| Tunnel::scram_only(host, port)))
         });
-        let prefers_tls = way.is_none();
-        Self { way, prefers_tls, ..Self::new(host, port, &replication_account(config.member), &config.replication_password) }
+        let prefers_tls = tunnel.is_none();
+        Self { tunnel, prefers_tls, ..Self::new(host, port, &replication_account(config.member), &config.replication_password) }
     }
 
-    /// While it cannot be verified nobody is sent anything.
-    pub(crate) fn only_verified(self, only_so: bool) -> Self {
-        Self { only_so, ..self }
+    /// With `must_verify`, nothing is sent to a server that cannot be verified.
+    pub(crate) fn only_verified(self, must_verify: bool) -> Self {
+        Self { must_verify, ..self }
     }
 
-    /// As somebody else.
     pub(crate) fn for_user(mut self, user: &str, password: &Secret) -> Self {
         user.clone_into(&mut self.user);
         self.password = password.clone();
@@ -112,17 +109,18 @@ impl Target {
         &self.password
     }
 
-    /// The same login for a client program. `options` come from [`super::Lease::default_options`].
+    /// The same login for a client program. `options` come from [`super::SessionGuard::default_options`].
     pub(crate) fn for_tool(&self, pass_file: PathBuf, options: &str) -> ToolLogin {
-        let kept = self.settings.iter().filter(|(name, _)| matches!(*name, "idle_session_timeout" | "session_replication_role"));
-        let kept: String = kept.map(|(name, value)| format!(" -c {name}={value}")).collect();
+        let inherited =
+            self.settings.iter().filter(|(name, _)| matches!(*name, "idle_session_timeout" | "session_replication_role"));
+        let inherited: String = inherited.map(|(name, value)| format!(" -c {name}={value}")).collect();
         let env = [
             ("PGHOST", self.host.clone()),
             ("PGPORT", self.port.to_string()),
             ("PGUSER", self.user.clone()),
             ("PGDATABASE", self.database.clone()),
             ("PGPASSFILE", pass_file.display().to_string()),
-            ("PGOPTIONS", format!("{options}{TOOL_OPTIONS}{kept}")),
+            ("PGOPTIONS", format!("{options}{TOOL_OPTIONS}{inherited}")),
         ];
         let env = env.map(|(name, value)| (name.to_owned(), value)).into();
         (env, FileContent { path: pass_file, text: pass_line(&self.user, &self.password) })
@@ -134,38 +132,37 @@ impl Target {
         self
     }
 
-    /// In another database.
     pub(crate) fn in_database(mut self, name: &str) -> Self {
         name.clone_into(&mut self.database);
         self
     }
 
-    /// With another value of a setting.
+    /// Sets a session parameter.
     pub(crate) fn with(self, name: &'static str, value: &str) -> Self {
         let mut other = self.without(name);
         other.settings.push((name, value.to_owned()));
         other
     }
 
-    /// With the server's own value of a setting.
+    /// Leaves a parameter at the server's value.
     pub(crate) fn without(mut self, name: &str) -> Self {
-        self.settings.retain(|(known, _)| *known != name);
+        self.settings.retain(|(key, _)| *key != name);
         self
     }
 
-    /// Settings that only a superuser may have: our statements never wait for a replica and never reach the server's log.
+    /// Adds superuser-only parameters, so that statements never wait for a replica and are never logged.
     pub(crate) fn for_superuser(self) -> Self {
         self.with("synchronous_commit", "local")
             .with("log_statement", "none")
             .with("log_min_duration_statement", "-1")
             .with("log_min_error_statement", "panic")
-            // Errors are told apart by their words, too.
+            // Errors are also classified by their message.
             .with("lc_messages", "C")
             .with("session_preload_libraries", "")
             .with("temp_file_limit", "-1")
     }
 
-    /// By TCP only, as a client connects.
+    /// Uses only TCP, as a client does.
     pub(crate) fn by_tcp(mut self) -> Self {
         self.socket = None;
         self
@@ -196,10 +193,10 @@ impl Target {
 
     pub(super) async fn open(&self, call: &Call) -> Result<PgConnection, EngineError> {
         let open = |password: String| async move {
-            match self.open_by(&password, call).await {
-                // The timeout ended the session before it could be lifted. So this server knows the parameter.
+            match self.open_with(&password, call).await {
+                // `transaction_timeout` ended the session before it could be disabled, so this server has that parameter.
                 Err(error) if error.sqlstate() == Some("25P04") => {
-                    self.clone().with("transaction_timeout", "0").open_by(&password, call).await
+                    self.clone().with("transaction_timeout", "0").open_with(&password, call).await
                 }
                 opened => opened,
             }
@@ -207,10 +204,10 @@ impl Target {
         self.password.try_all(open, |refused: &EngineError| refused.fault == Fault::Denied).await
     }
 
-    async fn open_by(&self, password: &str, call: &Call) -> Result<PgConnection, EngineError> {
-        let bridge = match &self.way {
-            Some(way) => Some(way.open().await.map_err(|error| call.error(Fault::Unreachable, error.to_string()))?),
-            None if self.only_so => return Err(call.error(Fault::Refused, UNVERIFIED)),
+    async fn open_with(&self, password: &str, call: &Call) -> Result<PgConnection, EngineError> {
+        let bridge = match &self.tunnel {
+            Some(tunnel) => Some(tunnel.open().await.map_err(|error| call.error(Fault::Unreachable, error.to_string()))?),
+            None if self.must_verify => return Err(call.error(Fault::Refused, UNVERIFIED)),
             None => None,
         };
         let options = self.options(password);
@@ -226,19 +223,19 @@ impl Target {
             }
             regent_login::connect(&options).await
         };
-        match timeout_at(call.until, connect).await {
+        match timeout_at(call.deadline, connect).await {
             Err(_) => Err(call.error(Fault::Timeout, "the connection timed out")),
             Ok(Err(error)) => match bridge.and_then(|bridge| bridge.failure()) {
                 Some(failure) => Err(call.error(Fault::Unreachable, failure)),
                 None => Err(from_sqlx(call, &error)),
             },
             Ok(Ok(mut connection)) => {
-                // A server that does not know the name would refuse the connection.
+                // Not a startup option, because a server without this parameter would refuse the connection.
                 let no_timeout =
                     if connection.server_version_num() >= Some(170_000) { "SET transaction_timeout = 0;" } else { "" };
                 let setup =
                     sqlx::raw_sql(sqlx::AssertSqlSafe(format!("{no_timeout}{}", defaults::RESET))).execute(&mut connection);
-                match timeout_at(call.until, setup).await {
+                match timeout_at(call.deadline, setup).await {
                     Err(_) => Err(call.error(Fault::Timeout, "no answer in time")),
                     Ok(Err(error)) => Err(from_sqlx(call, &error)),
                     Ok(Ok(_)) => Ok(connection),
@@ -247,27 +244,27 @@ impl Target {
         }
     }
 
-    /// Returns when a new process of the server asks for the password, which it does not get: it ends without a word in its log. Whatever
-    /// else it says is heard by a login.
-    pub(crate) async fn knock(&self, call: Call) -> Result<(), EngineError> {
-        let asked = async { is_asked_for_password(TcpStream::connect((self.host.as_str(), self.port)).await?, self).await };
-        match timeout_at(call.until, asked).await {
+    /// Checks that a new backend asks for a password, then disconnects, which the server does not log. After any other reply, it
+    /// tries a full login to get the error.
+    pub(crate) async fn probe(&self, call: Call) -> Result<(), EngineError> {
+        let challenge = async { is_asked_for_password(TcpStream::connect((self.host.as_str(), self.port)).await?, self).await };
+        match timeout_at(call.deadline, challenge).await {
             Ok(Ok(true)) => Ok(()),
             Ok(_) => self.connect(call).await.map(drop),
             Err(_) => Err(call.error(Fault::Timeout, "the server answers no new connection")),
         }
     }
 
-    /// Returns when the postmaster has acted on every signal that it was sent before this call: it forks nobody for a new
-    /// connection before that, and the child answers a request for TLS without any authentication.
+    /// Waits until the postmaster has handled all signals sent before this call. It forks a backend for a new connection only
+    /// after that, and the backend answers a TLS request without authentication.
     pub(crate) async fn barrier(&self, call: &Call) -> Result<(), EngineError> {
-        let answer = async {
+        let reply = async {
             match self.visible_socket() {
-                Some(socket) => ask_for_tls(UnixStream::connect(socket.join(format!(".s.PGSQL.{}", self.port))).await?).await,
-                None => ask_for_tls(TcpStream::connect((self.host.as_str(), self.port)).await?).await,
+                Some(socket) => request_tls(UnixStream::connect(socket.join(format!(".s.PGSQL.{}", self.port))).await?).await,
+                None => request_tls(TcpStream::connect((self.host.as_str(), self.port)).await?).await,
             }
         };
-        match timeout_at(call.until, answer).await {
+        match timeout_at(call.deadline, reply).await {
             Err(_) => Err(call.error(Fault::Timeout, "the postmaster accepts no connection")),
             Ok(Err(error)) => Err(call.error(Fault::Unreachable, error.to_string())),
             Ok(Ok(())) => Ok(()),
@@ -279,13 +276,13 @@ async fn is_asked_for_password(mut stream: TcpStream, target: &Target) -> std::i
     let startup = format!("\0\x03\0\0user\0{}\0database\0{}\0\0", target.user, target.database);
     let length = u32::try_from(startup.len() + 4).map_err(std::io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes(), startup.as_bytes()].concat()).await?;
-    // All of it: what stays unread makes the end a reset, which is logged.
-    let mut answer = [0; 256];
-    Ok(stream.read(&mut answer).await? > 0 && answer[0] == b'R')
+    // Read the whole reply. Closing with unread data causes a TCP reset, which the server logs.
+    let mut reply = [0; 256];
+    Ok(stream.read(&mut reply).await? > 0 && reply[0] == b'R')
 }
 
-async fn ask_for_tls(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> std::io::Result<()> {
+async fn request_tls(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> std::io::Result<()> {
     stream.write_all(&POSTGRES_REQUEST).await?;
-    let mut answer = [0];
-    stream.read_exact(&mut answer).await.map(|_| ())
+    let mut reply = [0];
+    stream.read_exact(&mut reply).await.map(|_| ())
 }

@@ -1,20 +1,22 @@
 use super::*;
 
 #[test]
-fn whoever_has_heard_nothing_for_long_may_have_missed_a_primary_there() {
-    let site = Site { api: Vec::new(), token_file: PathBuf::new(), tls: None, seen: RwLock::default() };
-    let hears = |second, led| {
-        let mut seen = site.write();
-        seen.led = led;
-        seen.hear(Clocks::default().plus(Duration::from_secs(second)));
+fn long_contact_gap_breaks_continuity() {
+    let site = Site { api: Vec::new(), token_file: PathBuf::new(), tls: None, state: RwLock::default() };
+    let reply_at = |second, from_leader| {
+        let mut state = site.write();
+        state.from_leader = from_leader;
+        state.record_reply(Clocks::default().plus(Duration::from_secs(second)));
     };
-    site.follows(site.now());
-    for (second, led, joined) in [(0, true, true), (9, true, true), (18, false, true), (20, false, false), (21, true, false)] {
-        hears(second, led);
-        assert_eq!(site.is_joined(), joined, "{second} s");
+    site.set_followed(site.upstream());
+    for (second, from_leader, expected) in
+        [(0, true, true), (9, true, true), (18, false, true), (20, false, false), (21, true, false)]
+    {
+        reply_at(second, from_leader);
+        assert_eq!(site.is_continuous(), expected, "{second} s");
     }
-    site.follows(Now { source: Some("a2:3306".to_owned()), line: None });
-    assert!(!site.is_joined(), "somebody else is to be received from by now");
-    site.follows(site.now());
-    assert!(site.is_joined());
+    site.set_followed(SiteUpstream { source: Some("a2:3306".to_owned()), lineage: None });
+    assert!(!site.is_continuous(), "somebody else is to be received from by now");
+    site.set_followed(site.upstream());
+    assert!(site.is_continuous());
 }

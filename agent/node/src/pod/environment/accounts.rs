@@ -9,43 +9,40 @@ use regent_sys::file::write_private;
 use super::Environment;
 use super::reader::Reader;
 
-/// Who and what is made with the first database, as the image's own variables name it.
+/// The accounts and database to create at bootstrap, as the image's own variables name them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Accounts {
     pub(super) application: Option<Application>,
-    /// Password of the superuser that people use.
+    /// Password of the administrator account.
     root: Option<Password>,
-    /// A database where there is no application's account.
+    /// The database to create if there is no application account.
     pub(super) database: Option<String>,
 }
 
-/// The application's account.
 #[derive(Clone, Debug)]
 pub(super) struct Application {
     pub(super) user: String,
     pub(super) database: String,
     password: Password,
-    pub(super) owner: Option<Other>,
-    pub(super) reader: Option<Other>,
+    pub(super) owner: Option<ExtraAccount>,
+    pub(super) reader: Option<ExtraAccount>,
 }
 
-/// An account beside the application's.
+/// The owner or reader account of the application's database.
 #[derive(Clone, Debug)]
-pub(super) struct Other {
+pub(super) struct ExtraAccount {
     pub(super) user: String,
     password: Option<Password>,
 }
 
-/// Where a password is.
 #[derive(Clone, Debug)]
 enum Password {
-    /// In a file that is there.
     File(PathBuf),
-    /// In the environment.
+    /// From an environment variable.
     Text(Secret),
 }
 
-/// Files with passwords of the user's.
+/// Paths of the user accounts' password files.
 #[derive(Debug, Default)]
 pub(crate) struct PasswordFiles {
     pub(super) application: Option<PathBuf>,
@@ -54,42 +51,38 @@ pub(crate) struct PasswordFiles {
     pub(super) root: Option<PathBuf>,
 }
 
-// === impl Accounts ===
-
 impl Accounts {
-    /// Of `postgres` alone, who always has a database of that name.
+    /// Only the `postgres` superuser, whose database of the same name always exists.
     fn of_postgres(root: Option<Password>, database: Option<String>) -> Self {
         Self { application: None, root, database: database.filter(|name| name != "postgres") }
     }
 }
 
-// === impl Reader ===
-
 impl Reader<'_> {
-    /// The password itself, or the name of its file.
+    /// Reads the variable `name`, or else `<name>_FILE`.
     fn given_password(&self, name: &str) -> Option<Password> {
         let text = self.optional(name).map(|text| Password::Text(Secret::new(text)));
         text.or_else(|| self.optional(&format!("{name}_FILE")).map(|path| Password::File(path.into())))
     }
 
-    /// The passwords: given, in a file, or the one made for the cluster.
+    /// A password comes from a variable, from a file, or from the cluster's generated Secret.
     pub(super) fn accounts(&self, engine: EngineKind) -> Accounts {
         let (user, database) = (self.optional(pod_env::APP_USER), self.optional(pod_env::APP_DATABASE));
         let (given, root) = (self.given_password(pod_env::APP_PASSWORD), self.given_password(pod_env::ROOT_PASSWORD));
-        let made = || Password::File(self.path(pod_env::SECRET_DIR, "/etc/regent/secret").join("application"));
+        let generated = || Password::File(self.path(pod_env::SECRET_DIR, "/etc/regent/secret").join("application"));
         match user {
-            // In PostgreSQL's images the password is the superuser's where no other user is named.
+            // In PostgreSQL images, the password belongs to the superuser unless another user is named.
             None if engine == EngineKind::Postgres => Accounts::of_postgres(given.or(root), database),
             Some(user) if engine == EngineKind::Postgres && user == "postgres" => {
-                Accounts::of_postgres(Some(given.or(root).unwrap_or_else(made)), database)
+                Accounts::of_postgres(Some(given.or(root).unwrap_or_else(generated)), database)
             }
             None => Accounts { application: None, root, database },
             Some(user) => {
                 let database = database.unwrap_or_else(|| user.clone());
-                let password = given.unwrap_or_else(made);
+                let password = given.unwrap_or_else(generated);
                 let other = |name: &str| {
                     let password = self.given_password(&format!("{name}_PASSWORD"));
-                    self.optional(name).map(|user| Other { user, password })
+                    self.optional(name).map(|user| ExtraAccount { user, password })
                 };
                 let (owner, reader) = (other(pod_env::APP_OWNER), other(pod_env::APP_READER));
                 Accounts { application: Some(Application { user, database, password, owner, reader }), root, database: None }
@@ -98,18 +91,17 @@ impl Reader<'_> {
     }
 }
 
-// === impl Environment ===
-
 impl Environment {
-    /// The files with passwords; one from the environment is put into a file in memory.
+    /// A password from the environment is written to an in-memory file.
     pub(crate) fn password_files(&self) -> anyhow::Result<PasswordFiles> {
         let application = self.accounts.application.as_ref();
-        let of =
-            |other: fn(&Application) -> &Option<Other>| application.and_then(|found| other(found).as_ref()?.password.as_ref());
+        let password_of = |other: fn(&Application) -> &Option<ExtraAccount>| {
+            application.and_then(|found| other(found).as_ref()?.password.as_ref())
+        };
         Ok(PasswordFiles {
             application: self.password_file(application.map(|application| &application.password), "application-password")?,
-            owner: self.password_file(of(|application| &application.owner), "owner-password")?,
-            reader: self.password_file(of(|application| &application.reader), "reader-password")?,
+            owner: self.password_file(password_of(|application| &application.owner), "owner-password")?,
+            reader: self.password_file(password_of(|application| &application.reader), "reader-password")?,
             root: self.password_file(self.accounts.root.as_ref(), "root-password")?,
         })
     }
@@ -120,7 +112,7 @@ impl Environment {
             Some(Password::File(path)) => Ok(Some(path.clone())),
             Some(Password::Text(password)) => {
                 let path = self.socket.with_file_name(name);
-                // The end of the line is not read. One of the password's own is: clients of the same Secret have it too.
+                // The reader strips one newline. A newline in the password itself must survive, as clients of the Secret send it.
                 let written = write_private(&path, format!("{}\n", password.reveal())).map(|()| path.clone());
                 written.map(Some).map_err(|error| anyhow::anyhow!("cannot write {}: {error}", path.display()))
             }
@@ -136,7 +128,7 @@ mod tests {
     use crate::pod::environment::tests::read;
 
     #[test]
-    fn the_application_has_the_given_password_or_the_one_made_for_the_cluster() {
+    fn application_uses_the_given_or_the_generated_password() {
         let run = tempfile::tempdir().unwrap();
         let socket = run.path().join("supervisor.sock").display().to_string();
         let file = |changes: &[(&str, &str)]| {
@@ -147,7 +139,7 @@ mod tests {
         assert_eq!(file(&[("REGENT_APP_PASSWORD_FILE", "/s/p")]), Path::new("/s/p"));
         for given in ["x y\n", "x y ", "x y"] {
             let written = file(&[("REGENT_APP_PASSWORD", given)]);
-            assert_eq!(crate::config::read_given(&written).unwrap().reveal(), given);
+            assert_eq!(crate::config::read_user_password(&written).unwrap().reveal(), given);
         }
         let written = file(&[("REGENT_APP_PASSWORD", "x y")]);
         let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&written).unwrap().permissions());
@@ -155,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_superuser_and_the_scripts_of_the_first_start_are_those_of_the_image() {
+    fn root_password_and_init_scripts_come_from_the_image_variables() {
         let given = [("REGENT_ROOT_PASSWORD_FILE", "/s/root"), ("REGENT_INIT_SCRIPTS", "/docker-entrypoint-initdb.d")];
         let environment = read(&given).unwrap();
         let files = environment.password_files().unwrap();
@@ -165,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_of_postgres_images_without_a_user_is_the_superusers() {
+    fn postgres_password_without_a_user_is_for_the_superuser() {
         for user in ["", "postgres"] {
             let given = [("REGENT_APP_PASSWORD_FILE", "/s/p"), ("REGENT_APP_USER", user), ("REGENT_APP_DATABASE", "shop")];
             let environment = read(&given).unwrap();
@@ -178,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_database_without_a_user_is_made_and_root_comes_from_where_it_may() {
+    fn database_without_a_user_and_root_host_are_configured() {
         let given = [("REGENT_ENGINE", "mysql"), ("REGENT_APP_DATABASE", "shop"), ("REGENT_ROOT_HOST", "localhost")];
         let database = read(&given).unwrap().config(true, PasswordFiles::default()).database.unwrap();
         assert_eq!((database.name.as_deref(), database.root_host.as_str()), (Some("shop"), "localhost"));

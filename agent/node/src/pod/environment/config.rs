@@ -5,19 +5,19 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use regent_core::state::Tags;
 use regent_engine::postgres::InitdbArgs;
 
-use super::accounts::{Application, Other, PasswordFiles};
+use super::accounts::{Application, ExtraAccount, PasswordFiles};
 use super::{API_PORT, Environment, PEER_PORT, READ_ONLY_PORT, READ_WRITE_PORT};
 use crate::config::{ApplicationConfig, Config, Database, Listen, Me, OtherConfig, PeerConfig, Supervisor, TlsFiles};
 
-/// Memory for the server's main cache where the user's settings do not say it, MiB.
+/// The size of the server's main cache, unless the user's parameters set it.
 const CACHE_MB: u64 = 64;
 /// How long the router holds a new connection while the primary changes, ms.
 const ROUTER_HOLD_MS: u64 = 10_000;
 
-/// A pod that is deleted changes the slices of every Service that leads to it, one after the other, and kube-proxy carries out changes
-/// once a period (`minSyncPeriod`): the first at once, the rest a period later. After another period a hand-over is carried out at once.
-/// With Kubernetes' own period, a second, that is 2200 ms.
-fn hand_over_delay_ms(period_seconds: u16) -> u64 {
+/// Deleting a pod changes the EndpointSlices of its Services one by one. kube-proxy applies the first change at once and the rest
+/// one `minSyncPeriod` later. After a second period it applies a switchover immediately. The default period of one second gives
+/// 2200 ms.
+fn switchover_delay_ms(period_seconds: u16) -> u64 {
     u64::from(period_seconds) * 2_000 + 200
 }
 
@@ -26,15 +26,13 @@ fn drain_ms(period_seconds: u16) -> u64 {
     crate::config::default_drain() + u64::from(period_seconds.saturating_sub(1)) * 1_000
 }
 
-// === impl Environment ===
-
 impl Environment {
-    /// The agent's settings: of a founder, or of one that joins.
-    pub(crate) fn config(self, founds: bool, passwords: PasswordFiles) -> Config {
+    /// The configuration of a bootstrap member or a joining member.
+    pub(crate) fn config(self, bootstraps: bool, passwords: PasswordFiles) -> Config {
         let own = |port: u16| format!("{}.{}.{}.svc:{port}", self.pod.name, self.subdomain, self.pod.namespace);
         let (peer, api, database) = (own(PEER_PORT), own(API_PORT), own(self.port));
-        let id = founds.then_some(self.first_id);
-        let founder = id.map(|id| PeerConfig {
+        let id = bootstraps.then_some(self.first_id);
+        let own_entry = id.map(|id| PeerConfig {
             id,
             name: self.pod.name.clone(),
             peer: peer.clone(),
@@ -45,9 +43,9 @@ impl Environment {
         });
         let member = Me { id, name: self.pod.name.clone(), peer: Some(peer), api: Some(api), database: Some(database) };
         let secret = |name: &str| self.secrets.join(name);
-        // Refusing them would end a cluster that was made while they counted for nothing.
+        // Rejecting unsupported options would break clusters that were created while the options were ignored.
         let initdb = InitdbArgs::read(&self.initdb_args);
-        if founds && !initdb.refused.is_empty() {
+        if bootstraps && !initdb.refused.is_empty() {
             tracing::warn!(
                 options = initdb.refused.join(" "),
                 "POSTGRES_INITDB_ARGS: ignoring options other than locale and encoding"
@@ -55,7 +53,8 @@ impl Environment {
         }
         let application = self.accounts.application.as_ref().zip(passwords.application).map(|(application, password_file)| {
             let Application { user, database, owner, reader, .. } = application.clone();
-            let other = |other: Option<Other>, password_file| other.map(|other| OtherConfig { user: other.user, password_file });
+            let other =
+                |other: Option<ExtraAccount>, password_file| other.map(|other| OtherConfig { user: other.user, password_file });
             let (owner, reader) = (other(owner, passwords.owner), other(reader, passwords.reader));
             ApplicationConfig { user, password_file, database, owner, reader }
         });
@@ -71,8 +70,8 @@ impl Environment {
                 read_write: READ_WRITE_PORT,
                 read_only: Some(READ_ONLY_PORT),
             },
-            members: founder.into_iter().collect(),
-            join: self.join(),
+            members: own_entry.into_iter().collect(),
+            join: self.join_addresses(),
             database: Some(Database {
                 data_dir: self.data_dir.clone(),
                 run_dir: self.run_dir.clone(),
@@ -92,13 +91,9 @@ impl Environment {
                 server_settings: self.server_settings.clone(),
                 server_settings_file: None,
                 client_rules: None,
-                client_rules_file: self.client_rules.as_ref().map(|folder| folder.join("pg_hba.conf")),
+                client_rules_file: self.client_rules.as_ref().map(|dir| dir.join("pg_hba.conf")),
                 client_maps: None,
-                client_maps_file: self
-                    .client_rules
-                    .as_ref()
-                    .map(|folder| folder.join("pg_ident.conf"))
-                    .filter(|file| file.exists()),
+                client_maps_file: self.client_rules.as_ref().map(|dir| dir.join("pg_ident.conf")).filter(|file| file.exists()),
             }),
             supervisor: Some(Supervisor { socket: self.socket.clone(), command: self.command.clone(), user: None, root: None }),
             tls: TlsFiles::Authority { ca: secret("ca.crt"), ca_key: secret("ca.key") },
@@ -116,13 +111,13 @@ impl Environment {
             router_hold_ms: ROUTER_HOLD_MS,
             drain_ms: drain_ms(self.proxies_sync_seconds),
             tell_client_addresses: false,
-            hand_over_delay_ms: hand_over_delay_ms(self.proxies_sync_seconds),
+            hand_over_delay_ms: switchover_delay_ms(self.proxies_sync_seconds),
             grace_ms: self.grace_seconds.saturating_mul(1000),
             verify_percent: self.verify_percent,
             move_in: None,
             backup: self.backup.clone(),
             sidecar_backups: self.sidecar_backups.clone(),
-            join_remedy: (self.ordinal == 0 && !founds).then(|| self.founded_before()),
+            join_remedy: (self.ordinal == 0 && !bootstraps).then(|| self.stale_record_hint()),
             cluster: self.cluster,
         }
     }
@@ -134,8 +129,8 @@ impl Environment {
         Config { witness: true, database: None, supervisor: None, join_remedy: None, hand_over_delay_ms: 0, ..config }
     }
 
-    /// Pod 0 joins only where the record says that somebody has founded; the record outlives the StatefulSet and its volumes.
-    fn founded_before(&self) -> String {
+    /// Pod 0 joins only if the bootstrap record is claimed. The record outlives the StatefulSet and its volumes.
+    fn stale_record_hint(&self) -> String {
         format!(
             "ConfigMap {0}-regent shows that the cluster is already bootstrapped: if all its volumes are gone, delete Service \
              {0}-primary and its EndpointSlices, then remove the key `founded` from the ConfigMap, then delete this pod",
@@ -143,7 +138,7 @@ impl Environment {
         )
     }
 
-    /// All addresses: `kubectl port-forward` comes by the loopback interface, everybody else by the pod's address.
+    /// `kubectl port-forward` connects through loopback, and all other clients through the pod's address.
     fn wildcard(&self) -> IpAddr {
         match self.pod.addresses.iter().any(IpAddr::is_ipv6) {
             true => Ipv6Addr::UNSPECIFIED.into(),
@@ -151,8 +146,8 @@ impl Environment {
         }
     }
 
-    /// The controller's headless Service, which names pods that are not ready, too; then the pod's own.
-    fn join(&self) -> Vec<String> {
+    /// The controller's headless Service, which also lists unready pods, then the pod's own Service.
+    fn join_addresses(&self) -> Vec<String> {
         let mut services = vec![format!("{}-peers", self.cluster), self.subdomain.clone()];
         services.dedup();
         services.iter().map(|service| format!("{service}.{}.svc:{PEER_PORT}", self.pod.namespace)).collect()
@@ -165,19 +160,19 @@ mod tests {
     use crate::pod::environment::tests::read;
 
     #[test]
-    fn a_newcomer_has_names_for_addresses_and_joins_by_both_services() {
+    fn joining_member_uses_dns_names_and_both_services() {
         let config = read(&[]).unwrap().config(false, PasswordFiles::default());
         config.check().unwrap();
         assert_eq!(config.own_info().database_address, "db-2.db-nodes.shop.svc:5432");
         assert_eq!(config.join, ["db-peers.shop.svc:7001", "db-nodes.shop.svc:7001"]);
-        assert_eq!((config.written_id(), config.is_first()), (None, false));
+        assert_eq!((config.configured_id(), config.is_bootstrap_member()), (None, false));
     }
 
     #[test]
-    fn a_founder_is_the_only_first_member() {
+    fn bootstrap_member_is_the_only_initial_member() {
         let config = read(&[]).unwrap().config(true, PasswordFiles::default());
         config.check().unwrap();
-        assert_eq!((config.is_first(), config.members.len()), (true, 1));
+        assert_eq!((config.is_bootstrap_member(), config.members.len()), (true, 1));
     }
 
     #[test]
@@ -189,28 +184,28 @@ mod tests {
     }
 
     #[test]
-    fn arguments_of_initdb_count_as_far_as_they_are_the_users() {
+    fn unsupported_initdb_arguments_are_dropped() {
         let given = [("REGENT_INITDB_ARGS", "--auth-host=md5 --locale=de_DE.UTF-8")];
         let database = read(&given).unwrap().config(true, PasswordFiles::default()).database.unwrap();
         assert_eq!(database.initdb_args, "--locale=de_DE.UTF-8");
     }
 
     #[test]
-    fn a_hand_over_waits_until_slow_proxies_have_time_for_it() {
+    fn switchover_delay_and_drain_follow_the_kube_proxy_period() {
         let delay = |seconds| read(&[("REGENT_PROXIES_SYNC_SECONDS", seconds)]).unwrap().config(false, PasswordFiles::default());
         assert_eq!((delay("").hand_over_delay_ms, delay("10").hand_over_delay_ms), (2_200, 20_200));
         assert_eq!((delay("").drain_ms, delay("10").drain_ms), (4_000, 13_000));
     }
 
     #[test]
-    fn a_token_needs_tls_where_the_controller_speaks_it() {
+    fn token_needs_tls_only_if_the_controller_sets_it() {
         let needs =
-            |said| read(&[("REGENT_TOKEN_NEEDS_TLS", said)]).unwrap().config(false, PasswordFiles::default()).token_needs_tls;
+            |value| read(&[("REGENT_TOKEN_NEEDS_TLS", value)]).unwrap().config(false, PasswordFiles::default()).token_needs_tls;
         assert_eq!((needs(""), needs("true"), needs("false")), (false, true, false));
     }
 
     #[test]
-    fn settings_are_those_of_the_annotation() {
+    fn settings_come_from_the_annotation() {
         let config = read(&[("REGENT_SETTINGS", "{\"lease_ms\": 4000}")]).unwrap().config(false, PasswordFiles::default());
         assert_eq!(config.settings.lease_ms, 4000);
     }

@@ -9,20 +9,17 @@ use regent_kube::Pod;
 
 use super::READ_WRITE_PORT;
 
-/// Reads variables and remembers what is wrong with them.
 pub(super) struct Reader<'a> {
     pub(super) get: &'a dyn Fn(&str) -> Option<String>,
     pub(super) problems: Vec<String>,
 }
-
-// === impl Reader ===
 
 impl Reader<'_> {
     pub(super) fn optional(&self, name: &str) -> Option<String> {
         (self.get)(name).filter(|value| !value.is_empty())
     }
 
-    pub(super) fn needed(&mut self, name: &str) -> String {
+    pub(super) fn required(&mut self, name: &str) -> String {
         self.optional(name).unwrap_or_else(|| {
             self.problems.push(format!("{name} is not set"));
             String::new()
@@ -33,18 +30,18 @@ impl Reader<'_> {
         self.optional(name).unwrap_or_else(|| default.to_owned()).into()
     }
 
-    pub(super) fn parsed<T: FromStr<Err: std::fmt::Display>>(&mut self, name: &str, default: Option<&str>, instead: T) -> T {
+    pub(super) fn parsed<T: FromStr<Err: std::fmt::Display>>(&mut self, name: &str, default: Option<&str>, on_error: T) -> T {
         let text = match (self.optional(name), default) {
             (Some(text), _) => text,
             (None, Some(default)) => default.to_owned(),
             (None, None) => {
-                self.needed(name);
-                return instead;
+                self.required(name);
+                return on_error;
             }
         };
         text.parse().unwrap_or_else(|error| {
             self.problems.push(format!("{name} is '{text}': {error}"));
-            instead
+            on_error
         })
     }
 
@@ -59,14 +56,14 @@ impl Reader<'_> {
     pub(super) fn pod(&mut self) -> Pod {
         let addresses = match self.optional("POD_IPS") {
             Some(list) => list,
-            None => self.needed("POD_IP"),
+            None => self.required("POD_IP"),
         };
         let addresses: Vec<&str> = addresses.split(',').map(str::trim).filter(|address| !address.is_empty()).collect();
         let addresses = addresses.into_iter().filter_map(|address| self.address(address)).collect();
         Pod {
-            name: self.needed("POD_NAME"),
-            namespace: self.needed("POD_NAMESPACE"),
-            uid: self.needed("POD_UID"),
+            name: self.required("POD_NAME"),
+            namespace: self.required("POD_NAMESPACE"),
+            uid: self.required("POD_UID"),
             node: self.optional("NODE_NAME").unwrap_or_default(),
             addresses,
         }

@@ -23,27 +23,27 @@ pub(super) fn directories(settings: &[(String, String)], supervisor: &Supervisor
 /// The keyring files in those directories.
 pub fn files(settings: &[(String, String)], supervisor: &Supervisor, data: &Path) -> Vec<PathBuf> {
     let settings: Settings<'_> = settings.iter().map(|(name, value)| (variable_name(name), Path::new(value))).collect();
-    let (mut folders, mut files) = (plugin_dirs(&settings, supervisor), Vec::new());
-    folders.push(data.to_owned());
+    let (mut dirs, mut files) = (plugin_dirs(&settings, supervisor), Vec::new());
+    dirs.push(data.to_owned());
     for kind in KINDS {
         files.extend(settings.get(&format!("{kind}_data")).map(PathBuf::from));
-        files.extend(folders.iter().filter_map(|folder| configured(&folder.join(format!("component_{kind}.cnf")))));
+        files.extend(dirs.iter().filter_map(|dir| keyring_path(&dir.join(format!("component_{kind}.cnf")))));
     }
-    files.retain(|file| file.parent().is_some_and(|folder| folder.is_absolute() && !data.starts_with(folder)));
+    files.retain(|file| file.parent().is_some_and(|dir| dir.is_absolute() && !data.starts_with(dir)));
     files
 }
 
-/// Where packages and tarballs have their plugins, as the agent sees it.
+/// The plugin directories of packages and tarballs, as paths in the agent's file system.
 fn plugin_dirs(settings: &Settings<'_>, supervisor: &Supervisor) -> Vec<PathBuf> {
-    let of_program = supervisor.command.first().and_then(|program| Path::new(program).ancestors().nth(2));
-    let bases = BASE_DIRS.map(Path::new).into_iter().chain(of_program).chain(settings.get("basedir").copied());
-    let folders = bases.flat_map(|base| PLUGIN_DIRS.map(|folder| base.join(folder)));
+    let install_dir = supervisor.command.first().and_then(|binary| Path::new(binary).ancestors().nth(2));
+    let bases = BASE_DIRS.map(Path::new).into_iter().chain(install_dir).chain(settings.get("basedir").copied());
+    let dirs = bases.flat_map(|base| PLUGIN_DIRS.map(|dir| base.join(dir)));
     let root = supervisor.root.as_deref().unwrap_or_else(|| Path::new("/"));
-    let in_root = |folder: PathBuf| Some(root.join(folder.strip_prefix("/").ok()?));
-    folders.chain(settings.get("plugin_dir").map(PathBuf::from)).filter_map(in_root).collect()
+    let in_root = |dir: PathBuf| Some(root.join(dir.strip_prefix("/").ok()?));
+    dirs.chain(settings.get("plugin_dir").map(PathBuf::from)).filter_map(in_root).collect()
 }
 
-fn configured(file: &Path) -> Option<PathBuf> {
+fn keyring_path(file: &Path) -> Option<PathBuf> {
     let configuration: serde_json::Value = serde_json::from_slice(&fs::read(file).ok()?).ok()?;
     configuration["path"].as_str().map(PathBuf::from)
 }
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_keyring_is_writable_and_the_live_data_never() {
+    fn keyring_directory_is_writable_unless_it_holds_live_data() {
         let data = tempfile::tempdir().unwrap();
         let plugins = data.path().join("opt/mysql/lib/plugin");
         std::fs::create_dir_all(&plugins).unwrap();

@@ -1,5 +1,5 @@
-//! PostgreSQL's tablespaces in a copy. They lie in `pg_tblspc/<OID>` itself, because their own locations hold the live data.
-//! Blocks.
+//! Moves a copy's PostgreSQL tablespaces into `pg_tblspc/<OID>`, because their original locations hold the live data. All
+//! functions block.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use regent_engine::temporary::COPIED_TABLESPACES;
-use regent_supervisor::homes::{ORIGINAL_LOCATIONS, original_locations};
+use regent_supervisor::external_dirs::{ORIGINAL_LOCATIONS, original_locations};
 use regent_sys::fs::{self, OpenOptions};
 use rustix::fs::OFlags;
 
-/// Without it a standby refuses a directory in `pg_tblspc`. In this file it reaches every replica with the data.
-const ALLOW: &str = "\n# Added by Regent: restored tablespaces lie in pg_tblspc.\nallow_in_place_tablespaces = on\n";
+/// Without it a standby refuses a directory in `pg_tblspc`. In `postgresql.conf` it is copied to every replica.
+const ALLOW_IN_PLACE: &str = "\n# Added by Regent: restored tablespaces lie in pg_tblspc.\nallow_in_place_tablespaces = on\n";
 
-/// Puts the tablespaces of a fresh `pg_basebackup` in the place of their links.
+/// Replaces the tablespace links of a fresh `pg_basebackup` with the tablespaces themselves.
 pub(super) fn move_inside(data: &Path) -> anyhow::Result<()> {
     let copied = data.join(COPIED_TABLESPACES);
     if !copied.exists() {
@@ -40,12 +40,12 @@ pub(super) fn move_inside(data: &Path) -> anyhow::Result<()> {
     record(data, locations.into_iter().map(|(original, (oid, _))| (oid, Path::new("/").join(original))).collect())
 }
 
-/// Does the same for tablespaces that the WAL will create.
+/// Redirects the tablespaces that WAL replay will create into `pg_tblspc`.
 pub fn redirect_wal(data: &Path) -> anyhow::Result<()> {
     record(data, regent_archive::wal_edit::relocate_tablespaces(&data.join("pg_wal"))?)
 }
 
-/// Notes the original locations of tablespaces that lie in `pg_tblspc`, and lets the server accept them there.
+/// Records the original locations of tablespaces in `pg_tblspc`, and lets the server accept them there.
 pub fn record(data: &Path, new: BTreeMap<u32, PathBuf>) -> anyhow::Result<()> {
     if new.is_empty() {
         return Ok(());
@@ -53,15 +53,15 @@ pub fn record(data: &Path, new: BTreeMap<u32, PathBuf>) -> anyhow::Result<()> {
     let mut all = original_locations(data)?;
     all.extend(new);
     write(data, ORIGINAL_LOCATIONS, OpenOptions::new().write(true).truncate(true), &serde_json::to_vec(&all)?)?;
-    if fs::read(data.join("postgresql.conf")).is_ok_and(|text| text.ends_with(ALLOW.as_bytes())) {
+    if fs::read(data.join("postgresql.conf")).is_ok_and(|text| text.ends_with(ALLOW_IN_PLACE.as_bytes())) {
         return Ok(());
     }
-    write(data, "postgresql.conf", OpenOptions::new().append(true), ALLOW.as_bytes())
+    write(data, "postgresql.conf", OpenOptions::new().append(true), ALLOW_IN_PLACE.as_bytes())
 }
 
-fn write(data: &Path, name: &str, how: &mut fs::OpenOptions, bytes: &[u8]) -> anyhow::Result<()> {
+fn write(data: &Path, name: &str, options: &mut fs::OpenOptions, bytes: &[u8]) -> anyhow::Result<()> {
     let (path, owner) = (data.join(name), fs::metadata(data)?);
-    let opened = how.create(true).mode(0o600).custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(&path);
+    let opened = options.create(true).mode(0o600).custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(&path);
     let written = opened.and_then(|mut file| {
         fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
         file.write_all(bytes).and_then(|()| file.sync_all())

@@ -1,7 +1,7 @@
 use super::*;
 
-const DONE: &[u8] = b"\0\0\0\x02\0\0\0";
-const END: &[u8] = b"\xfe\0\0\x02\0";
+const OK_PACKET: &[u8] = b"\0\0\0\x02\0\0\0";
+const EOF_PACKET: &[u8] = b"\xfe\0\0\x02\0";
 
 fn packets(payloads: &[&[u8]]) -> BytesMut {
     let mut bytes = BytesMut::new();
@@ -22,15 +22,15 @@ impl MysqlTracker {
 #[test]
 fn a_moved_statement_gets_its_new_id_and_its_types_once() {
     let mut tracker = MysqlTracker::default();
-    let (_, prepared) = tracker.exchange(&[b"\x16DO ?"], &[b"\0\x07\0\0\0\0\0\x01\0\0\0\0", b"\x03def", END]);
-    assert_eq!(prepared[HEADER..][ID], [1, 0, 0, 0]);
+    let (_, prepared) = tracker.exchange(&[b"\x16DO ?"], &[b"\0\x07\0\0\0\0\0\x01\0\0\0\0", b"\x03def", EOF_PACKET]);
+    assert_eq!(prepared[HEADER..][ID_RANGE], [1, 0, 0, 0]);
     let execute = |id: u8, rest: &[u8]| [&[COM_STMT_EXECUTE, id, 0, 0, 0, 0, 1, 0, 0, 0, 0], rest].concat();
     let (typed, untyped) = (b"\x01\x01\0*", b"\0*");
-    assert_eq!(tracker.exchange(&[&execute(1, typed)], &[DONE]).0, packets(&[&execute(7, typed)]));
-    tracker.ledger.statements.get(1).unwrap().prepared_again(9);
-    assert_eq!(tracker.exchange(&[&execute(1, untyped)], &[DONE]).0, packets(&[&execute(9, typed)]));
-    assert_eq!(tracker.exchange(&[&execute(1, untyped)], &[DONE]).0, packets(&[&execute(9, untyped)]));
-    assert_eq!(tracker.exchange(&[&execute(9, untyped)], &[DONE]).0, packets(&[&execute(0, untyped)]));
+    assert_eq!(tracker.exchange(&[&execute(1, typed)], &[OK_PACKET]).0, packets(&[&execute(7, typed)]));
+    tracker.ledger.statements.get(1).unwrap().mark_reprepared(9);
+    assert_eq!(tracker.exchange(&[&execute(1, untyped)], &[OK_PACKET]).0, packets(&[&execute(9, typed)]));
+    assert_eq!(tracker.exchange(&[&execute(1, untyped)], &[OK_PACKET]).0, packets(&[&execute(9, untyped)]));
+    assert_eq!(tracker.exchange(&[&execute(9, untyped)], &[OK_PACKET]).0, packets(&[&execute(0, untyped)]));
 }
 
 #[test]
@@ -43,19 +43,19 @@ fn an_error_without_autocommit_counts_as_an_open_transaction() {
 }
 
 #[test]
-fn a_huge_row_that_looks_like_the_end_does_not_end_the_reply() {
+fn huge_row_starting_with_the_eof_byte_does_not_end_the_reply() {
     let mut tracker = MysqlTracker::default();
-    tracker.exchange(&[b"\x03SELECT"], &[b"\x01", b"\x03def", END, &vec![wire::EOF; MAX_PAYLOAD_LEN], END]);
+    tracker.exchange(&[b"\x03SELECT"], &[b"\x01", b"\x03def", EOF_PACKET, &vec![wire::EOF; MAX_PAYLOAD_LEN], EOF_PACKET]);
     assert_eq!(tracker.phase(), Phase::Busy);
-    tracker.exchange(&[], &[END]);
+    tracker.exchange(&[], &[EOF_PACKET]);
     assert_eq!(tracker.phase(), Phase::Idle);
 }
 
 #[test]
-fn a_lock_that_was_not_granted_is_no_obstacle() {
+fn lock_blocks_a_move_only_if_it_was_granted() {
     for (row, obstacle) in [(b"\x010", None), (b"\x011", Some(Cause::Lock))] {
         let mut tracker = MysqlTracker::default();
-        tracker.exchange(&[b"\x03SELECT GET_LOCK('a', 0)"], &[b"\x01", b"\x03def", END, row, END]);
+        tracker.exchange(&[b"\x03SELECT GET_LOCK('a', 0)"], &[b"\x01", b"\x03def", EOF_PACKET, row, EOF_PACKET]);
         assert_eq!(tracker.obstacle(), obstacle);
     }
 }

@@ -9,15 +9,15 @@ fn messages(script: &str) -> BytesMut {
 }
 
 impl PostgresTracker {
-    /// Returns what the gate has kept.
-    fn client(&mut self, script: &str, gate: Gate) -> BytesMut {
+    /// Returns the messages that the gate has held back.
+    fn send(&mut self, script: &str, gate: Gate) -> BytesMut {
         let mut input = messages(script);
         self.client_data(&mut input, &mut BytesMut::new(), gate).unwrap();
         input
     }
 
     fn exchange(&mut self, requests: &str, replies: &str) -> Phase {
-        self.client(requests, Gate::Open);
+        self.send(requests, Gate::Open);
         self.server_data(&mut messages(replies), &mut BytesMut::new()).unwrap();
         self.phase()
     }
@@ -27,7 +27,7 @@ impl PostgresTracker {
 fn a_pipeline_stops_after_its_next_sync() {
     let mut tracker = PostgresTracker::default();
     assert_eq!(tracker.exchange("B E S B E", "2 C ZI"), Phase::Busy);
-    assert_eq!(tracker.client("B E S B E S", Gate::FinishTransaction), messages("B E S"));
+    assert_eq!(tracker.send("B E S B E S", Gate::FinishTransaction), messages("B E S"));
     assert_eq!(tracker.exchange("H", "2 C 2 C ZI"), Phase::Idle);
 }
 
@@ -35,12 +35,12 @@ fn a_pipeline_stops_after_its_next_sync() {
 fn a_transaction_may_finish_until_the_gate_closes() {
     let mut tracker = PostgresTracker::default();
     assert_eq!(tracker.exchange("QBEGIN", "C ZT"), Phase::InTransaction);
-    assert_eq!(tracker.client("QCOMMIT", Gate::FinishRequest), messages("QCOMMIT"));
-    assert_eq!(tracker.client("QCOMMIT QBEGIN", Gate::FinishTransaction), messages("QBEGIN"));
+    assert_eq!(tracker.send("QCOMMIT", Gate::FinishRequest), messages("QCOMMIT"));
+    assert_eq!(tracker.send("QCOMMIT QBEGIN", Gate::FinishTransaction), messages("QBEGIN"));
 }
 
 #[test]
-fn every_way_to_copy_ends_at_a_boundary() {
+fn every_copy_sequence_ends_idle() {
     for (start, started, end, ended) in [
         ("Q", "G", "d c", "C ZI"),
         ("P B E S", "1 2 G", "d c S", "C ZI"),
@@ -55,7 +55,7 @@ fn every_way_to_copy_ends_at_a_boundary() {
 }
 
 #[test]
-fn only_an_unnamed_statement_that_the_server_has_is_kept() {
+fn unnamed_statement_is_retained_only_if_its_parse_succeeded() {
     let mut tracker = PostgresTracker::default();
     tracker.exchange("P\0good S", "1 ZI");
     assert_eq!(tracker.unnamed_statement(), messages("P\0good"));

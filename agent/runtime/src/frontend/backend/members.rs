@@ -6,7 +6,7 @@ use std::time::Duration;
 use regent_api::{ActError, Backend as _};
 use regent_consensus::CallError;
 use regent_core::message::{PeerReply, PeerRequest, Role};
-use regent_core::verify::{Question, Reply};
+use regent_core::verify::{Reply, VerifyRequest};
 use regent_core::view::MemberView;
 use regent_core::{MemberId, Reason};
 use regent_node::state::backup_status;
@@ -14,38 +14,35 @@ use regent_sys::file::create_shared;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::{ACT, AgentBackend, LEADER, LOOK};
+use super::{ACTION_TIMEOUT, AgentBackend, LEADER_WAIT, POLL_INTERVAL};
 use crate::membership::members;
 use crate::membership::quorum_loss::LostMembers;
 
-/// One of several members answers within this.
-const ASK_EACH: Duration = Duration::from_secs(1);
-
-// === impl AgentBackend ===
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl AgentBackend {
     pub(super) async fn remove(&self, member: MemberId, force: bool, dry_run: bool) -> Result<Value, ActError> {
-        let until = Instant::now() + LEADER;
+        let deadline = Instant::now() + LEADER_WAIT;
         let (leader, reply) = loop {
             let leader = self.leader().await?;
             let reply = if leader == self.shared.me {
                 Ok(members::retire(&self.shared, member, force, dry_run).await)
             } else {
-                self.shared.consensus().call(leader, PeerRequest::Retire { member, force, dry_run }, ACT).await
+                self.shared.consensus().call(leader, PeerRequest::Retire { member, force, dry_run }, ACTION_TIMEOUT).await
             };
-            // Whoever leads no more has done nothing.
-            let moved = matches!(reply, Ok(PeerReply::NotLeader(_)) | Err(CallError::NotLeader(_)));
-            if !moved || Instant::now() >= until {
+            // A retry is safe, because a former leader has changed nothing.
+            let leader_changed = matches!(reply, Ok(PeerReply::NotLeader(_)) | Err(CallError::NotLeader(_)));
+            if !leader_changed || Instant::now() >= deadline {
                 break (leader, reply);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         };
         match reply {
             Ok(PeerReply::Obstacle(None)) if dry_run => {
                 Ok(json!({ "dry_run": true, "message": format!("{member} would be removed") }))
             }
             Ok(PeerReply::Obstacle(None)) => Ok(json!({ "result": format!("{member} will be removed") })),
-            Ok(PeerReply::Obstacle(Some(why))) => Err(ActError::Conflict(why)),
+            Ok(PeerReply::Obstacle(Some(reason))) => Err(ActError::Conflict(reason)),
             Ok(PeerReply::NotLeader(_)) => Err(ActError::Unavailable("the Raft leader has changed: try again".to_owned())),
             Ok(other) => Err(ActError::Unknown(format!("the leader {leader} answered {other:?}"))),
             Err(error) if error.outcome_unknown() => Err(ActError::Unknown(error.to_string())),
@@ -58,50 +55,50 @@ impl AgentBackend {
         if member != me {
             return Err(ActError::Unavailable(format!("this is {me}: send the recovery request to {member} itself")));
         }
-        let lost = LostMembers::named(&self.shared, &lost).await.map_err(ActError::Conflict)?;
+        let lost = LostMembers::validate(&self.shared, &lost).await.map_err(ActError::Conflict)?;
         if dry_run {
             return Ok(
                 json!({ "dry_run": true, "message": format!("the agent of {me} would restart as the only member, and fence its server if it is primary") }),
             );
         }
-        lost.give_up(&self.shared).map_err(|error| ActError::Conflict(format!("{error:#}")))?;
+        lost.start_recovery(&self.shared).map_err(|error| ActError::Conflict(format!("{error:#}")))?;
         Ok(json!({ "result": format!("{me} restarts as the only member") }))
     }
 
-    /// Each replica begins a comparison; whoever does not is named.
+    /// Starts a consistency check on `member` or on all replicas. The reply lists those that failed to start it.
     pub(super) async fn verify(&self, member: Option<MemberId>) -> Result<Value, ActError> {
         let cluster = self.told_cluster().await;
         if member.is_some() && member == cluster.primary {
             return Err(ActError::Conflict("that member is the primary: the others are compared with it".to_owned()));
         }
-        let replica = |view: &&MemberView| view.role != Role::Witness && cluster.primary != Some(view.id);
-        let wanted =
-            cluster.members.iter().filter(replica).map(|view| view.id).filter(|id| member.is_none_or(|member| member == *id));
-        let (mut begun, mut silent) = (Vec::new(), Vec::new());
-        for id in wanted {
-            let question = Box::new(Question::Begin);
+        let is_replica = |view: &&MemberView| view.role != Role::Witness && cluster.primary != Some(view.id);
+        let targets =
+            cluster.members.iter().filter(is_replica).map(|view| view.id).filter(|id| member.is_none_or(|member| member == *id));
+        let (mut started, mut failed) = (Vec::new(), Vec::new());
+        for id in targets {
+            let request = Box::new(VerifyRequest::Begin);
             let reply = match id == self.shared.me {
-                true => Ok(PeerReply::Verify(Box::new(self.shared.verify.answer(&self.shared, *question).await))),
-                false => self.shared.consensus().call(id, PeerRequest::Verify(question), ASK_EACH).await,
+                true => Ok(PeerReply::Verify(Box::new(self.shared.verify.handle(&self.shared, *request).await))),
+                false => self.shared.consensus().call(id, PeerRequest::Verify(request), MEMBER_TIMEOUT).await,
             };
             match reply {
-                Ok(PeerReply::Verify(reply)) if *reply == Reply::Begun => begun.push(id),
-                Ok(PeerReply::Verify(reply)) => silent.push(format!("{id}: {reply:?}")),
-                Ok(other) => silent.push(format!("{id}: {other:?}")),
-                Err(error) => silent.push(error.to_string()),
+                Ok(PeerReply::Verify(reply)) if *reply == Reply::Begun => started.push(id),
+                Ok(PeerReply::Verify(reply)) => failed.push(format!("{id}: {reply:?}")),
+                Ok(other) => failed.push(format!("{id}: {other:?}")),
+                Err(error) => failed.push(error.to_string()),
             }
         }
-        if begun.is_empty() {
-            let why = if silent.is_empty() { "there is no replica".to_owned() } else { silent.join("; ") };
-            return Err(ActError::Conflict(format!("no consistency check was started: {why}")));
+        if started.is_empty() {
+            let reason = if failed.is_empty() { "there is no replica".to_owned() } else { failed.join("; ") };
+            return Err(ActError::Conflict(format!("no consistency check was started: {reason}")));
         }
-        Ok(json!({ "result": "begun", "members": begun, "failed": silent }))
+        Ok(json!({ "result": "begun", "members": started, "failed": failed }))
     }
 
-    /// The archive process beside makes it.
+    /// Requests a base backup from the local archiver.
     pub(super) async fn backup(&self) -> Result<Value, ActError> {
-        if let Some(why) = &self.base_backup_refusal {
-            return Err(ActError::Conflict(Reason::WrongMember.tag(why)));
+        if let Some(reason) = &self.base_backup_refusal {
+            return Err(ActError::Conflict(Reason::WrongMember.tag(reason)));
         }
         let status = self.backups().await.ok_or_else(|| {
             ActError::Conflict(
@@ -111,12 +108,12 @@ impl AgentBackend {
         if !status.doing.is_empty() {
             return Err(ActError::Conflict(status.doing));
         }
-        let wanted = self.shared.exchange.join(backup_status::WANTED);
-        create_shared(&wanted).map_err(|error| ActError::Conflict(format!("cannot write {}: {error}", wanted.display())))?;
+        let path = self.shared.exchange.join(backup_status::REQUEST_FILE);
+        create_shared(&path).map_err(|error| ActError::Conflict(format!("cannot write {}: {error}", path.display())))?;
         Ok(json!({ "result": "backup started: GET /backups shows when it is complete" }))
     }
 
-    pub(super) async fn reinit(&self, member: MemberId, force: bool) -> Result<Value, ActError> {
+    pub(super) async fn reclone(&self, member: MemberId, force: bool) -> Result<Value, ActError> {
         let cluster = self.told_cluster().await;
         let view = cluster.members.iter().find(|view| view.id == member);
         let Some(view) = view else { return Err(ActError::Invalid(format!("there is no member {member}"))) };
@@ -127,10 +124,10 @@ impl AgentBackend {
             return Err(ActError::Conflict(format!("{member} looks healthy: use --force to reclone it anyway")));
         }
         if member == self.shared.me {
-            self.shared.reinit().await;
+            self.shared.request_reclone().await;
             return Ok(json!({ "result": "will be recloned" }));
         }
-        match self.shared.consensus().call(member, PeerRequest::Reinit, ACT).await {
+        match self.shared.consensus().call(member, PeerRequest::Reinit, ACTION_TIMEOUT).await {
             Ok(PeerReply::Done) => Ok(json!({ "result": "will be recloned" })),
             other => Err(ActError::Unavailable(format!("{member} did not answer: {other:?}"))),
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use regent_api::{ActError, Backend as _};
-use regent_core::logical::NOTHING_TO_TAKE;
+use regent_core::logical::NOT_A_STANDBY;
 use regent_core::state::Command;
 use regent_core::{Epoch, MemberId, Reason, standby};
 use regent_node::clock;
@@ -13,15 +13,12 @@ use tokio::time::{Instant, sleep};
 
 use super::AgentBackend;
 
-/// How long a target of a switchover may look unfit before it is refused.
-const JUST_BACK: Duration = Duration::from_secs(2);
-/// What follows is told by the history.
-const BEGUN: &str = "started: GET /history shows the result";
-/// For who asks for a change of primary where a server outside, or another site, takes the writes.
-const STANDS_BY: &str = "this cluster replicates from a source server or another site, and this request would block writes \
+/// How long a switchover target may appear ineligible before it is refused.
+const TARGET_GRACE: Duration = Duration::from_secs(2);
+const STARTED: &str = "started: GET /history shows the result";
+/// The refusal of a switchover or failover while a source server or another site accepts the writes.
+const STANDBY_REFUSAL: &str = "this cluster replicates from a source server or another site, and this request would block writes \
      there: to do that, run `regentctl take-over` (upgrade regentctl if it lacks the command)";
-
-// === impl AgentBackend ===
 
 impl AgentBackend {
     /// Whether a switchover is allowed and, with `preflight`, whether it would be quick.
@@ -32,26 +29,26 @@ impl AgentBackend {
         self.preflight.obstacle(self.leader().await?, to).await?.map_or(Ok(()), |obstacle| Err(ActError::Conflict(obstacle)))
     }
 
-    /// The leader knows replicas by reports: one that has just come back or caught up looks unfit for a moment.
-    async fn check_patiently(&self, to: Option<MemberId>, preflight: bool) -> Result<(), ActError> {
-        let until = Instant::now() + JUST_BACK;
+    /// Reports lag, so a replica that has just returned or caught up briefly appears ineligible to the leader.
+    async fn check_with_retry(&self, to: Option<MemberId>, preflight: bool) -> Result<(), ActError> {
+        let deadline = Instant::now() + TARGET_GRACE;
         let mut was_behind = false;
         loop {
             match self.check(to, preflight).await {
-                Err(error) if Instant::now() < until => was_behind |= matches!(error, ActError::NotReady(_)),
+                Err(error) if Instant::now() < deadline => was_behind |= matches!(error, ActError::NotReady(_)),
                 Err(ActError::Conflict(obstacle)) if was_behind => return Err(ActError::NotReady(obstacle)),
-                checked => return checked,
+                result => return result,
             }
             sleep(Duration::from_millis(100)).await;
         }
     }
 
-    /// The epoch in which something is asked for. Only who says so takes the writes from outside of the cluster.
-    fn epoch_for(&self, take_over: bool) -> Result<Epoch, ActError> {
+    /// The current epoch. Fails unless `cutover` is set exactly on a standby cluster, so that a cutover is always explicit.
+    fn epoch_for(&self, cutover: bool) -> Result<Epoch, ActError> {
         let state = Arc::clone(&self.shared.consensus().state().borrow().state);
-        match (state.stands_by(), take_over) {
-            (true, false) => Err(ActError::Conflict(STANDS_BY.to_owned())),
-            (false, true) => Err(ActError::Conflict(Reason::NotAStandby.tag(NOTHING_TO_TAKE))),
+        match (state.is_standby(), cutover) {
+            (true, false) => Err(ActError::Conflict(STANDBY_REFUSAL.to_owned())),
+            (false, true) => Err(ActError::Conflict(Reason::NotAStandby.tag(NOT_A_STANDBY))),
             _ => Ok(state.epoch),
         }
     }
@@ -60,47 +57,47 @@ impl AgentBackend {
         &self,
         to: Option<MemberId>,
         force: bool,
-        take_over: bool,
+        cutover: bool,
         dry_run: bool,
     ) -> Result<Value, ActError> {
-        self.epoch_for(take_over)?;
-        self.check_patiently(to, !force).await?;
-        if !force && let Some(behind) = self.told_cluster().await.left_behind(to) {
+        self.epoch_for(cutover)?;
+        self.check_with_retry(to, !force).await?;
+        if !force && let Some(behind) = self.told_cluster().await.version_obstacle(to) {
             return Err(ActError::Conflict(format!("{behind}, or use --force")));
         }
-        // It may have changed while the obstacles were looked for.
-        let epoch = self.epoch_for(take_over)?;
+        // The epoch may have changed during the checks.
+        let epoch = self.epoch_for(cutover)?;
         let state = Arc::clone(&self.shared.consensus().state().borrow().state);
         let name = |id: MemberId| state.members.get(&id).map_or_else(|| id.to_string(), |member| member.name.clone());
         let target = to.map_or_else(|| "the best candidate".to_owned(), name);
         if dry_run {
-            let outside = self.shared.outside.as_ref().filter(|_| state.stands_by()).zip(state.created.as_ref());
-            if let Some((outside, created)) = outside
-                && let Some(refusal) = outside.refusal(&created.cluster_id).await
+            let source = self.shared.external.as_ref().filter(|_| state.is_standby()).zip(state.created.as_ref());
+            if let Some((source, created)) = source
+                && let Some(refusal) = source.cutover_refusal(&created.cluster_id).await
             {
                 return Err(ActError::Conflict(refusal));
             }
             return Ok(json!({ "dry_run": true, "message": format!("would hand over to {target}"), "epoch": epoch }));
         }
         let reason = "requested through the API".to_owned();
-        let mut answer = self.propose(Command::RequestSwitchover { epoch, to, allow_data_loss: false, reason }).await?;
-        answer["message"] = json!(BEGUN);
-        Ok(answer)
+        let mut reply = self.propose(Command::RequestSwitchover { epoch, to, allow_data_loss: false, reason }).await?;
+        reply["message"] = json!(STARTED);
+        Ok(reply)
     }
 
-    /// Another cluster, which follows this one, is to take the writes. Asked again while it has them, this makes another epoch: whatever
-    /// was said for the one before counts no more.
-    pub(super) async fn hand_over(&self, heir: String, dry_run: bool) -> Result<Value, ActError> {
+    /// Transfers write authority to a standby cluster. Repeating it starts a new epoch, which voids all messages of the previous
+    /// one.
+    pub(super) async fn demote_site(&self, successor: String, dry_run: bool) -> Result<Value, ActError> {
         let state = Arc::clone(&self.shared.consensus().state().borrow().state);
-        let command = standby::hand_over(&state, heir, clock::wall_ms())
+        let command = standby::hand_over(&state, successor, clock::wall_ms())
             .ok_or_else(|| ActError::Conflict("this cluster is itself a standby and accepts no writes".to_owned()))?;
-        if state.stands_by() {
+        if state.is_standby() {
             if dry_run {
                 return Ok(json!({ "dry_run": true, "message": "writes are stopped here", "epoch": state.epoch }));
             }
-            let mut answer = self.propose(command).await?;
-            answer["epoch"] = json!(state.epoch);
-            return Ok(answer);
+            let mut reply = self.propose(command).await?;
+            reply["epoch"] = json!(state.epoch);
+            return Ok(reply);
         }
         let members = self.told_cluster().await.members;
         let older: Vec<&str> =
@@ -111,20 +108,20 @@ impl AgentBackend {
                 "older agents do not support standby clusters: upgrade those of {names} first"
             )));
         }
-        self.check_patiently(Some(MemberId::OUTSIDE), false).await?;
+        self.check_with_retry(Some(MemberId::SOURCE), false).await?;
         if dry_run {
             return Ok(json!({ "dry_run": true, "message": "would stop all writes here", "epoch": state.epoch }));
         }
-        let mut answer = self.propose(command).await?;
-        answer["message"] = json!(BEGUN);
-        answer["epoch"] = json!(state.epoch);
-        Ok(answer)
+        let mut reply = self.propose(command).await?;
+        reply["message"] = json!(STARTED);
+        reply["epoch"] = json!(state.epoch);
+        Ok(reply)
     }
 
-    /// The cluster that had the writes since `epoch` has never served.
-    pub(super) async fn take_back(&self, epoch: Epoch) -> Result<Value, ActError> {
+    /// Rolls back the site demotion of `epoch`. The other cluster must never have served.
+    pub(super) async fn undo_demotion(&self, epoch: Epoch) -> Result<Value, ActError> {
         let state = Arc::clone(&self.shared.consensus().state().borrow().state);
-        let command = standby::take_back(&state, epoch);
+        let command = standby::undo_hand_over(&state, epoch);
         self.propose(command.ok_or_else(|| ActError::Conflict("this cluster has not handed over to another cluster".to_owned()))?)
             .await
     }
@@ -133,26 +130,26 @@ impl AgentBackend {
         &self,
         to: Option<MemberId>,
         allow_data_loss: bool,
-        take_over: bool,
+        cutover: bool,
         dry_run: bool,
     ) -> Result<Value, ActError> {
         if !allow_data_loss {
-            // Whatever loses nothing is done by itself, or is a switchover.
-            return self.switchover(to, false, take_over, dry_run).await;
+            // A lossless failover is automatic, so this request is a switchover.
+            return self.switchover(to, false, cutover, dry_run).await;
         }
         self.leader().await?;
-        let (epoch, shot) = (self.epoch_for(take_over)?, self.shot());
-        if to.is_some() && to == shot.1.primary {
+        let (epoch, snapshot) = (self.epoch_for(cutover)?, self.snapshot());
+        if to.is_some() && to == snapshot.1.primary {
             return Err(ActError::Conflict("that member is the primary: it accepts writes again as soon as it can".to_owned()));
         }
         if dry_run {
             let message = "would fence the primary, then promote the most advanced replica, or the one named, even if it lacks \
                  acknowledged writes";
-            return Ok(json!({ "dry_run": true, "message": message, "status": shot.1.status }));
+            return Ok(json!({ "dry_run": true, "message": message, "status": snapshot.1.status }));
         }
         let reason = "forced by the API, loss of data accepted".to_owned();
-        let mut answer = self.propose(Command::RequestSwitchover { epoch, to, allow_data_loss: true, reason }).await?;
-        answer["message"] = json!(BEGUN);
-        Ok(answer)
+        let mut reply = self.propose(Command::RequestSwitchover { epoch, to, allow_data_loss: true, reason }).await?;
+        reply["message"] = json!(STARTED);
+        Ok(reply)
     }
 }

@@ -10,15 +10,16 @@ use crate::shared::Shared;
 
 const TIMEOUT: Duration = Duration::from_millis(250);
 
-/// A new primary's first report precedes its replicas. Without this, a check right after a switchover would fail until the next one.
+/// A new primary reports before its replicas connect. Without this, a check right after a switchover would fail until the next
+/// report.
 pub(super) async fn primary(shared: &Shared, mut view: ClusterView) -> ClusterView {
     let id = view.primary.filter(|id| *id != shared.me);
     if let Some(primary) = view.members.iter_mut().find(|member| Some(member.id) == id)
         && primary.write_obstacle.is_some()
         && !Reason::MemberUnreachable.is_in(&primary.why_not)
-        && let Ok(PeerReply::Member(own)) = shared.consensus().call(primary.id, PeerRequest::MemberStatus, TIMEOUT).await
+        && let Ok(PeerReply::Member(fresh)) = shared.consensus().call(primary.id, PeerRequest::MemberStatus, TIMEOUT).await
     {
-        (primary.write_obstacle, primary.writable) = (own.write_obstacle, own.writable);
+        (primary.write_obstacle, primary.writable) = (fresh.write_obstacle, fresh.writable);
     }
     view
 }

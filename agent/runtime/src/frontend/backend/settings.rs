@@ -2,58 +2,57 @@
 
 use regent_api::{ActError, Backend as _};
 use regent_core::EngineKind;
-use regent_core::capture::{Capture, last_readers};
-use regent_core::message::Memory;
-use regent_core::settings::NO_BRAKE;
+use regent_core::capture::{ServerCdc, disable_obstacle};
+use regent_core::message::AckedWrites;
+use regent_core::settings::THROTTLE_UNSUPPORTED;
 use regent_core::view::MemberView;
 
 use super::AgentBackend;
 
-// === impl AgentBackend ===
-
 impl AgentBackend {
-    /// Agents that do not know `acknowledge` could not read the log any more.
-    pub(super) async fn check_memory(&self) -> Result<(), ActError> {
+    /// Agents that do not support `acknowledge` could no longer read the Raft log.
+    pub(super) async fn check_memory_ack(&self) -> Result<(), ActError> {
         if self.shared.consensus().state().borrow().state.engine() == Some(EngineKind::Postgres) {
-            let why = "acknowledge is for MySQL and MariaDB: PostgreSQL syncs for many commits at once";
-            return Err(ActError::Conflict(why.to_owned()));
+            let reason = "acknowledge is for MySQL and MariaDB: PostgreSQL syncs for many commits at once";
+            return Err(ActError::Conflict(reason.to_owned()));
         }
-        self.check_known(|view| view.memory == Memory::Untold).await
+        self.check_supported(|view| view.memory == AckedWrites::Untold).await
     }
 
-    /// The same of `change_data_capture`.
-    pub(super) async fn check_capture(&self) -> Result<(), ActError> {
+    /// Checks that `change_data_capture` can be enabled.
+    pub(super) async fn check_cdc_on(&self) -> Result<(), ActError> {
         if self.shared.consensus().state().borrow().state.engine() != Some(EngineKind::Postgres) {
-            let why = "change_data_capture is for PostgreSQL: the binlogs of MySQL and MariaDB already contain all changes";
-            return Err(ActError::Conflict(why.to_owned()));
+            let reason = "change_data_capture is for PostgreSQL: the binlogs of MySQL and MariaDB already contain all changes";
+            return Err(ActError::Conflict(reason.to_owned()));
         }
-        self.check_known(|view| view.capture.is_none()).await
+        self.check_supported(|view| view.capture.is_none()).await
     }
 
-    /// The same of `max_backlog_ms`.
-    pub(super) async fn check_brake(&self) -> Result<(), ActError> {
+    /// Checks that `max_backlog_ms` can be set.
+    pub(super) async fn check_throttle(&self) -> Result<(), ActError> {
         if self.shared.consensus().state().borrow().state.engine() == Some(EngineKind::Postgres) {
-            return Err(ActError::Conflict(NO_BRAKE.to_owned()));
+            return Err(ActError::Conflict(THROTTLE_UNSUPPORTED.to_owned()));
         }
-        self.check_known(|view| !view.brakes && !view.id.is_outside()).await
+        self.check_supported(|view| !view.brakes && !view.id.is_source()).await
     }
 
-    /// Refuses a setting while any member's agent `is_older` than it, or is not heard.
-    pub(super) async fn check_known(&self, is_older: impl Fn(&MemberView) -> bool) -> Result<(), ActError> {
+    /// Refuses a setting while any agent is too old for it, or has not reported.
+    pub(super) async fn check_supported(&self, is_older: impl Fn(&MemberView) -> bool) -> Result<(), ActError> {
         let members = self.told_cluster().await.members;
-        let untold: Vec<&str> = members.iter().filter(|view| is_older(view)).map(|view| view.name.as_str()).collect();
-        if untold.is_empty() {
+        let older: Vec<&str> = members.iter().filter(|view| is_older(view)).map(|view| view.name.as_str()).collect();
+        if older.is_empty() {
             return Ok(());
         }
-        let names = untold.join(", ");
+        let names = older.join(", ");
         Err(ActError::Conflict(format!("an older agent cannot read this setting: start or upgrade the agents of {names} first")))
     }
 
-    /// Whether `change_data_capture` can be switched off: copies of readers' slots would stay on replicas, where nobody can drop them, and keep WAL for ever.
-    pub(super) async fn check_readers(&self) -> Result<(), ActError> {
+    /// Checks that `change_data_capture` can be disabled. Copies of consumers' slots would stay on the replicas, where they
+    /// cannot be dropped, and retain WAL forever.
+    pub(super) async fn check_cdc_off(&self) -> Result<(), ActError> {
         let members = self.told_cluster().await.members;
-        let told: Vec<(&str, &Capture)> =
+        let captures: Vec<(&str, &ServerCdc)> =
             members.iter().filter_map(|view| Some((view.name.as_str(), view.capture.as_deref()?))).collect();
-        last_readers(&told).map_or(Ok(()), |why| Err(ActError::Conflict(why)))
+        disable_obstacle(&captures).map_or(Ok(()), |reason| Err(ActError::Conflict(reason)))
     }
 }

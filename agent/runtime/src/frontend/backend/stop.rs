@@ -12,8 +12,6 @@ use super::AgentBackend;
 const ON_KUBERNETES: &str =
     "on Kubernetes, stop the pods instead: set `running: false` on a Database, or scale a StatefulSet to 0";
 
-// === impl AgentBackend ===
-
 impl AgentBackend {
     pub(super) async fn set_stopped(&self, stopped: bool, dry_run: bool) -> Result<Value, ActError> {
         if stopped && self.shared.stateful_set.is_some() {

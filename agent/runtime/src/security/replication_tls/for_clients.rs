@@ -1,10 +1,10 @@
-//! Keeps the server's certificate verifiable for clients: it leads to the database CA and names the hosts that they connect to.
+//! Keeps the server's certificate verifiable for clients: it chains to the database CA and names the hosts that they connect to.
 
-use regent_engine::Shown;
+use regent_engine::ServerChain;
 use regent_node::external::split_address;
 use rustls::pki_types::ServerName;
 
-use super::{Certifier, SERVER, TlsManager};
+use super::{CertIssuer, SERVER_TIMEOUT, TlsManager};
 use crate::security::database_ca;
 
 /// The names of the cluster's Services, if `own_host` is that of a pod: `pod.service.namespace.svc`.
@@ -19,53 +19,49 @@ fn is_host_name(host: &str) -> bool {
     ServerName::try_from(host).is_ok()
 }
 
-// === impl Certifier ===
-
-impl Certifier {
-    /// Whether a new certificate would serve clients no better than this one.
-    pub(super) fn suits_clients(&self, shown: &Shown) -> bool {
-        let is_named = self.hosts.iter().filter(|host| is_host_name(host)).all(|host| shown.names(host));
-        is_named && self.database_ca.as_ref().is_none_or(|ca| ca.verifies(shown))
+impl CertIssuer {
+    /// Whether the certificate names all hosts and chains to the database CA.
+    pub(super) fn suits_clients(&self, presented: &ServerChain) -> bool {
+        let is_named = self.hosts.iter().filter(|host| is_host_name(host)).all(|host| presented.matches_host(host));
+        is_named && self.database_ca.as_ref().is_none_or(|ca| ca.verifies(presented))
     }
 }
-
-// === impl TlsManager ===
 
 impl TlsManager {
     /// Gets the database CA and the hosts of all members, since any member's router may lead to this server.
     pub(super) async fn prepare_for_clients(&mut self) {
-        let certifier = &mut self.certifier;
-        let before = (certifier.hosts.len(), certifier.database_ca.is_some());
+        let issuer = &mut self.issuer;
+        let before = (issuer.hosts.len(), issuer.database_ca.is_some());
         let state = self.state.borrow().clone();
         let addresses = state.members.values().flat_map(|info| [&info.database_address, &info.peer_address]);
         for (host, _) in addresses.filter_map(|address| split_address(address).ok()) {
-            if is_host_name(&host) && !certifier.hosts.contains(&host) {
-                certifier.hosts.push(host);
+            if is_host_name(&host) && !issuer.hosts.contains(&host) {
+                issuer.hosts.push(host);
             }
         }
-        if certifier.database_ca.is_none() {
+        if issuer.database_ca.is_none() {
             match database_ca::obtain(&self.shared).await {
-                Ok(ca) => certifier.database_ca = ca,
+                Ok(ca) => issuer.database_ca = ca,
                 Err(error) => tracing::warn!(%error, "Cannot read or write database-ca.pem in the agent's directory"),
             }
         }
-        if before != (certifier.hosts.len(), certifier.database_ca.is_some()) {
-            // A server that is not running yet starts with it. A running one gets its own at the next look.
-            if let Ok(certificate) = certifier.issue() {
-                self.engine.wire().certify(certificate);
+        if before != (issuer.hosts.len(), issuer.database_ca.is_some()) {
+            // A stopped server starts with this certificate. A running one gets a new one at the next check.
+            if let Ok(certificate) = issuer.issue() {
+                self.engine.wire().set_certificate(certificate);
             }
-            self.looked = None;
+            self.checked = None;
         }
     }
 
     /// MySQL keeps the certificate that it has generated, so clients that trust its `ca.pem` keep working.
-    pub(super) async fn endorse_generated(&mut self, shown: &Shown) {
-        let ca = self.certifier.database_ca.as_ref().filter(|ca| !ca.verifies(shown));
-        let Some(chain) = ca.and_then(|ca| ca.endorse_generated(shown)) else { return };
-        if let Err(error) = self.engine.replace_chain(self.shared.host(), chain, SERVER).await {
+    pub(super) async fn endorse_generated(&mut self, presented: &ServerChain) {
+        let ca = self.issuer.database_ca.as_ref().filter(|ca| !ca.verifies(presented));
+        let Some(chain) = ca.and_then(|ca| ca.endorse_generated(presented)) else { return };
+        if let Err(error) = self.engine.replace_chain(self.shared.host(), chain, SERVER_TIMEOUT).await {
             tracing::info!(%error, "Clients cannot verify this server with the database CA yet");
         }
-        self.look_soon();
+        self.recheck_soon();
     }
 }
 
@@ -74,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_pod_is_named_after_services() {
+    fn only_a_pod_gets_service_names() {
         let names = service_names("db", "db-2.db-nodes.shop.svc");
         assert!(["db-primary", "db-replicas.shop.svc"].iter().all(|name| names.iter().any(|found| found == name)));
         assert!(service_names("db", "10.0.0.1").is_empty());

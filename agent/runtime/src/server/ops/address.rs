@@ -7,40 +7,37 @@ use regent_engine::{EngineError, Fault};
 use regent_node::external::split_address;
 use tokio::time::timeout;
 
-use super::Operator;
+use super::Executor;
 use crate::shared::Shared;
 
-/// A name server that lives answers within this.
-const NAME_SERVER: Duration = Duration::from_millis(300);
+const DNS_TIMEOUT: Duration = Duration::from_millis(300);
 
-// === impl Operator ===
-
-impl Operator {
-    /// Where this member's database accepts connections.
+impl Executor {
+    /// The host and port of the server of `member`.
     pub(super) fn address_of(&self, member: MemberId) -> Result<(String, u16), EngineError> {
-        if member.is_outside() {
-            let refused = |why| EngineError::new("find the source server", Fault::Refused, why);
+        if member.is_source() {
+            let refused = |reason| EngineError::new("find the source server", Fault::Refused, reason);
             let missing = "this member's configuration lacks `move_in`: copy that section from another member";
-            let outside = self.shared.outside.as_ref().ok_or_else(|| refused(missing))?;
-            return split_address(&outside.source().ok_or_else(|| refused("the other site has no writable primary yet"))?);
+            let external = self.shared.external.as_ref().ok_or_else(|| refused(missing))?;
+            return split_address(&external.source().ok_or_else(|| refused("the other site has no writable primary yet"))?);
         }
         let state = self.state.borrow();
         split_address(state.members.get(&member).map_or("", |info| &info.database_address))
     }
 
-    /// A standby cannot be rewound by: of another site it is the primary.
-    pub(super) fn address_to_rewind_by(&self, primary: MemberId) -> Result<(String, u16), EngineError> {
-        match self.site().filter(|_| primary.is_outside()) {
-            Some(site) => site.reach(&*self.engine).map(|place| (place.host, place.port)),
+    /// A standby cannot be the source of a rewind, so for another site this is its primary.
+    pub(super) fn rewind_source(&self, primary: MemberId) -> Result<(String, u16), EngineError> {
+        match self.site().filter(|_| primary.is_source()) {
+            Some(site) => site.trusted_endpoint(&*self.engine).map(|server| (server.host, server.port)),
             None => self.address_of(primary),
         }
     }
 }
 
-/// The server looks its primary's name up itself. While no name server answers it is told the address that agents use: a name server
-/// may be lost together with the primary. Whether it is such a number.
+/// The host to replicate from, and whether it is a fallback IP address. The server normally resolves the name itself. While DNS
+/// is down, possibly together with the primary, it gets the address that the agents use.
 pub(crate) async fn host_for_replication(shared: &Shared, member: MemberId, host: String) -> (String, bool) {
-    let known = matches!(timeout(NAME_SERVER, tokio::net::lookup_host((host.as_str(), 0))).await, Ok(Ok(_)));
-    let address = if known { None } else { shared.consensus().host_of(member).await };
+    let resolves = matches!(timeout(DNS_TIMEOUT, tokio::net::lookup_host((host.as_str(), 0))).await, Ok(Ok(_)));
+    let address = if resolves { None } else { shared.consensus().host_of(member).await };
     (address.map_or(host, |address| address.to_string()), address.is_some())
 }

@@ -8,35 +8,33 @@ use regent_engine::{EngineError, Fault};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::{Operator, SHORT};
-use crate::server::errant::{self, INSPECT, REPAIR};
+use super::{Executor, TIMEOUT};
+use crate::server::errant::{self, INSPECT_TIMEOUT, REPAIR_TIMEOUT};
 
 /// Scripts run such statements in a row. A binlog is reset only after this long without one.
-const QUIET: Duration = Duration::from_millis(100);
+const QUIET_PERIOD: Duration = Duration::from_millis(100);
 
-// === impl Operator ===
-
-impl Operator {
-    /// MySQL: `held` by the primary, plus this replica's harmless errant transactions.
+impl Executor {
+    /// MySQL: the primary's position `base`, plus this replica's harmless errant transactions.
     ///
     /// The replica must attach before the primary can cover them, because that commit may need its acknowledgement.
-    pub(super) async fn with_harmless(&self, held: &Position, superseded: &CancellationToken) -> Result<Position, EngineError> {
-        let Position::Mysql(gtids) = held else { return Ok(held.clone()) };
-        match self.inspect(held, INSPECT, superseded).await? {
+    pub(super) async fn with_harmless(&self, base: &Position, superseded: &CancellationToken) -> Result<Position, EngineError> {
+        let Position::Mysql(gtids) = base else { return Ok(base.clone()) };
+        match self.inspect(base, INSPECT_TIMEOUT, superseded).await? {
             Some(Position::Mysql(found)) => Ok(Position::Mysql(gtids.union(&found))),
-            _ => Ok(held.clone()),
+            _ => Ok(base.clone()),
         }
     }
 
     /// MariaDB: removes harmless errant transactions. Returns whether there were any.
     pub(super) async fn remove_errant(&self, deadline: Duration, superseded: &CancellationToken) -> Result<bool, EngineError> {
-        let Some((errant, began_at)) = errant::of(&*self.engine).zip(self.mariadb_began_at()) else { return Ok(false) };
+        let Some((errant, began_at)) = errant::support(&*self.engine).zip(self.mariadb_began_at()) else { return Ok(false) };
         let Some(found) = self.inspect(&began_at, deadline, superseded).await? else { return Ok(false) };
-        sleep(QUIET).await;
-        errant.repair(&found, &began_at, REPAIR).await?;
+        sleep(QUIET_PERIOD).await;
+        errant.repair(&found, &began_at, REPAIR_TIMEOUT).await?;
         // Not `found`, which includes the removed transactions: the archive of an idle primary would never reach it.
-        let now = self.engine.status(SHORT).await.map_or_else(|_| found.amount(), |status| status.position.amount());
-        self.shared.binlog_reset_at.store(now, Ordering::Relaxed);
+        let amount = self.engine.status(TIMEOUT).await.map_or_else(|_| found.amount(), |status| status.position.amount());
+        self.shared.binlog_reset_at.store(amount, Ordering::Relaxed);
         tracing::warn!(%found, "Reset the binlog to remove errant transactions that changed no data. Use FLUSH LOCAL on a replica");
         Ok(true)
     }
@@ -46,9 +44,9 @@ impl Operator {
         if self.shared.errant.borrow().is_none() {
             return Ok(());
         }
-        match self.remove_errant(INSPECT, superseded).await {
+        match self.remove_errant(INSPECT_TIMEOUT, superseded).await {
             Err(error) if error.fault == Fault::Diverged => {
-                match self.engine.status(SHORT).await.ok().and_then(|status| status.receiver) {
+                match self.engine.status(TIMEOUT).await.ok().and_then(|status| status.receiver) {
                     Some(receiver) if receiver.diverged => {
                         Err(EngineError::new("follow", Fault::Diverged, format!("{}; {error}", receiver.error)))
                     }
@@ -64,7 +62,7 @@ impl Operator {
         if error.fault != Fault::Diverged {
             return error;
         }
-        match self.remove_errant(INSPECT, superseded).await {
+        match self.remove_errant(INSPECT_TIMEOUT, superseded).await {
             Ok(true) => EngineError::new("follow", Fault::Refused, "a client logged a statement on this replica meanwhile"),
             Err(other) if other.fault != Fault::Diverged => other,
             _ => error,
@@ -77,14 +75,14 @@ impl Operator {
 
     async fn inspect(
         &self,
-        held: &Position,
+        base: &Position,
         deadline: Duration,
         superseded: &CancellationToken,
     ) -> Result<Option<Position>, EngineError> {
-        let Some((errant, primary)) = errant::of(&*self.engine).zip(errant::primary(&self.shared)) else { return Ok(None) };
-        match superseded.run_until_cancelled(errant.inspect(held, &primary.origin, deadline)).await {
+        let Some((errant, primary)) = errant::support(&*self.engine).zip(errant::primary(&self.shared)) else { return Ok(None) };
+        match superseded.run_until_cancelled(errant.inspect(base, &primary.origin, deadline)).await {
             None => Err(EngineError::new("follow", Fault::Refused, "a newer command is pending")),
-            // A binlog that cannot be read proves nothing harmless.
+            // Without a readable binlog, the transactions cannot be shown to be harmless.
             Some(Err(error)) if matches!(error.fault, Fault::Timeout | Fault::Server) => {
                 Err(EngineError::new("follow", Fault::Diverged, error.to_string()))
             }

@@ -8,198 +8,198 @@ use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::{EngineKind, MemberId, Position};
 use regent_engine::{EngineError, Fault, Upstream};
 use regent_node::external::ExternalPrimary;
-use regent_supervisor::protocol::{Ask, Job};
+use regent_supervisor::protocol::{Job, Rpc};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{ASK_PRIMARY, Operator, SHORT, host_for_replication};
+use super::{Executor, PEER_TIMEOUT, TIMEOUT, host_for_replication};
 use crate::security::replication_tls;
-use crate::server::errant::INSPECT;
+use crate::server::errant::INSPECT_TIMEOUT;
 
-/// Removal of a directory that a copy has replaced.
-const REMOVE_OLD: Duration = Duration::from_secs(60);
-/// How long a replica's history may look longer than its primary's, before that is believed: the primary's own report of its
-/// position may be as old as its status interval.
-const BELIEVE_DIVERGED: Duration = Duration::from_secs(3);
+/// For removing the data directory that a reclone has replaced.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a replica may appear ahead of its primary before it counts as diverged. The primary's reported position can be one
+/// status interval old.
+const DIVERGENCE_GRACE: Duration = Duration::from_secs(3);
 /// MySQL's `START REPLICA` starts the applier workers one by one, which takes seconds on a busy machine.
 const MYSQL_START_REPLICA: Duration = Duration::from_secs(30);
 /// The same step on any engine, while the server is overloaded or its disk is stalled.
 const SLOW_START_REPLICA: Duration = Duration::from_secs(600);
 
-// === impl Operator ===
-
-impl Operator {
+impl Executor {
     pub(super) async fn follow(
         &self,
         primary: MemberId,
         (acknowledges, unsynced): (bool, bool),
-        holds: Option<Position>,
-        mine: Option<Position>,
+        reported: Option<Position>,
+        local: Option<Position>,
         superseded: CancellationToken,
     ) -> Result<OpOutcome, EngineError> {
-        let site = self.site().filter(|_| primary.is_outside());
-        let now = site.map(ExternalPrimary::now);
+        let site = self.site().filter(|_| primary.is_source());
+        let site_state = site.map(ExternalPrimary::upstream);
         if let Some(site) = site {
-            self.compare_lines(site).await?;
+            self.check_lineage(site).await?;
         }
         let (host, port) = self.address_of(primary)?;
-        // What only this member may hold is proved to be there before its data count as the other site's, also while no leader has told
-        // what that one holds.
-        let unproved = site.is_some_and(|site| !site.may_replace(&self.state.borrow()));
+        // Writes that only this member may have must be verified to exist at the other site before its data count as a copy. This
+        // applies even if no leader has reported that site's position.
+        let must_verify = site.is_some_and(|site| !site.may_replace(&self.state.borrow()));
         let compared = async {
-            match holds {
-                None if !unproved => self.remove_suspects(&superseded).await.map(|()| None),
-                holds => self.compare(primary, holds, mine, &superseded).await.map(Some),
+            match reported {
+                None if !must_verify => self.remove_suspects(&superseded).await.map(|()| None),
+                reported => self.compare(primary, reported, local, &superseded).await.map(Some),
             }
         };
-        let known = replication_tls::meet(&self.shared, &*self.engine, primary);
-        let (primary_position, (host, by_number), known) =
-            tokio::join!(compared, host_for_replication(&self.shared, primary, host), known);
+        let trusted = replication_tls::ensure_trust(&self.shared, &*self.engine, primary);
+        let (primary_position, (host, by_ip), trusted) =
+            tokio::join!(compared, host_for_replication(&self.shared, primary, host), trusted);
         let primary_position = primary_position?;
-        known?;
+        trusted?;
         let state = self.state.borrow().clone();
         let upstream = Upstream {
             member: primary,
             host,
             port,
             acknowledges,
-            // Nobody there waits for it, and whoever is to take over has applied all, which is on its disk.
-            unsynced: unsynced || primary.is_outside(),
+            // An external primary does not wait for this replica. A cutover target first applies everything, which makes it
+            // durable.
+            unsynced: unsynced || primary.is_source(),
             members: state.databases().map(|(id, _)| id).collect(),
             required_acks: state.wanted_acks(),
             primary_position,
             heartbeat_ms: state.settings.replication_heartbeat_ms(),
             superseded,
         };
-        self.engine.wire().go_by_number(by_number.then_some(primary));
+        self.engine.wire().set_ip_fallback(by_ip.then_some(primary));
         if let Some(site) = site {
             self.change_source(site, &upstream).await?;
         }
         if let Err(error) = self.start_replication(&upstream).await {
             return Err(self.unless_errant(error, &upstream.superseded).await);
         }
-        if let Some((site, now)) = site.zip(now) {
-            site.follows(now, &state).await;
+        if let Some((site, site_state)) = site.zip(site_state) {
+            site.set_followed(site_state, &state).await;
         }
         self.shared.followed();
         self.claim();
-        self.forget_replaced_directory();
+        self.remove_old_data();
         Ok(OpOutcome::Done)
     }
 
     /// After a timeout the agent kills the server, and a restarted server is no faster. A slow one therefore gets time.
     async fn start_replication(&self, upstream: &Upstream) -> Result<(), EngineError> {
         let deadline = match self.engine.kind() {
-            _ if self.shared.crowd.is_server_slow() => SLOW_START_REPLICA,
+            _ if self.shared.saturation.is_server_slow() => SLOW_START_REPLICA,
             EngineKind::Mysql => MYSQL_START_REPLICA,
-            _ => return self.engine.follow(upstream, SHORT).await,
+            _ => return self.engine.follow(upstream, TIMEOUT).await,
         };
-        until_superseded(self.engine.follow(upstream, deadline), &upstream.superseded, SHORT).await
+        until_superseded(self.engine.follow(upstream, deadline), &upstream.superseded, TIMEOUT).await
     }
 
-    /// The copy follows: what it replaced is of no use any more, and its room is needed.
-    fn forget_replaced_directory(&self) {
-        if self.shared.take_old_kept() {
+    /// Frees the space of the directory that a reclone replaced, now that the new copy replicates.
+    fn remove_old_data(&self) {
+        if self.shared.take_old_data() {
             let shared = Arc::clone(&self.shared);
             tokio::spawn(async move {
-                if let Err(error) = shared.host().ask(Ask::Run(Job::RemoveOld), REMOVE_OLD).await {
+                if let Err(error) = shared.host().ask(Rpc::Run(Job::RemoveOld), REMOVE_TIMEOUT).await {
                     tracing::warn!(%error, "The replaced data directory was not removed");
                 }
             });
         }
     }
 
-    /// The primary's position, proved to contain ours. What the coordinator knew of it is usually enough; if not, the primary
-    /// itself is asked, *after* our own position was taken, until its answer is certainly newer.
+    /// The primary's position, verified to contain the local one. The coordinator's value is usually enough. Otherwise the
+    /// primary is queried *after* the local position was read, until its reply is certainly newer.
     async fn compare(
         &self,
         primary: MemberId,
         known: Option<Position>,
-        mine: Option<Position>,
+        local: Option<Position>,
         superseded: &CancellationToken,
     ) -> Result<Position, EngineError> {
-        let mine = match mine {
-            Some(mine) => mine,
-            None => self.engine.status(SHORT).await?.position,
+        let local = match local {
+            Some(local) => local,
+            None => self.engine.status(TIMEOUT).await?.position,
         };
-        if let Some(known) = known.filter(|known| known.contains(&mine)) {
+        if let Some(known) = known.filter(|known| known.contains(&local)) {
             return Ok(known);
         }
-        let mine = match self.remove_errant(INSPECT, superseded).await {
-            Ok(true) => self.engine.status(SHORT).await?.position,
+        let local = match self.remove_errant(INSPECT_TIMEOUT, superseded).await {
+            Ok(true) => self.engine.status(TIMEOUT).await?.position,
             Err(error) if error.fault != Fault::Diverged => return Err(error),
-            _ => mine,
+            _ => local,
         };
-        let told = tokio::select! {
-            told = self.ask_primary(primary, mine, superseded) => told,
+        let result = tokio::select! {
+            result = self.poll_primary(primary, local, superseded) => result,
             () = superseded.cancelled() => Err(EngineError::new("follow", Fault::Refused, "a newer command is pending".to_owned())),
         };
-        match told {
+        match result {
             Err(error) => Err(self.unless_errant(error, superseded).await),
-            told => told,
+            result => result,
         }
     }
 
-    /// Asked after our own position was taken. A replica may hear of a transaction a moment before its primary counts it.
-    async fn ask_outside(&self, mine: &Position) -> Result<Position, EngineError> {
-        let outside = self.outside()?;
-        let until = Instant::now() + BELIEVE_DIVERGED;
+    /// Call it after reading `local`. A replica can receive a transaction just before its primary's position includes it.
+    async fn poll_source(&self, local: &Position) -> Result<Position, EngineError> {
+        let source = self.source()?;
+        let deadline = Instant::now() + DIVERGENCE_GRACE;
         loop {
-            let held = outside.look(SHORT).await?.position;
-            if held.contains(mine) {
-                return Ok(held);
+            let remote = source.look(TIMEOUT).await?.position;
+            if remote.contains(local) {
+                return Ok(remote);
             }
-            if Instant::now() > until {
-                let parted = format!("holds {mine}, the source server holds {held}");
-                return Err(EngineError::new("follow", Fault::Diverged, parted));
+            if Instant::now() > deadline {
+                let detail = format!("holds {local}, the source server holds {remote}");
+                return Err(EngineError::new("follow", Fault::Diverged, detail));
             }
             sleep(Duration::from_millis(100)).await;
         }
     }
 
-    async fn ask_primary(
+    async fn poll_primary(
         &self,
         primary: MemberId,
-        mine: Position,
+        local: Position,
         superseded: &CancellationToken,
     ) -> Result<Position, EngineError> {
-        if primary.is_outside() {
-            return self.ask_outside(&mine).await;
+        if primary.is_source() {
+            return self.poll_source(&local).await;
         }
-        let until = Instant::now() + BELIEVE_DIVERGED;
+        let deadline = Instant::now() + DIVERGENCE_GRACE;
         let (mut newest, mut may_be_harmless) = (None, true);
         loop {
             if let Ok(PeerReply::Member(view)) =
-                self.shared.consensus().call(primary, PeerRequest::MemberStatus, ASK_PRIMARY).await
-                && let Some(held) = view.held
+                self.shared.consensus().call(primary, PeerRequest::MemberStatus, PEER_TIMEOUT).await
+                && let Some(remote) = view.held
                 && view.writable
             {
-                if held.contains(&mine) {
-                    return Ok(held);
+                if remote.contains(&local) {
+                    return Ok(remote);
                 }
                 if may_be_harmless {
-                    match self.with_harmless(&held, superseded).await {
-                        Ok(tolerated) if tolerated.contains(&mine) => return Ok(tolerated),
+                    match self.with_harmless(&remote, superseded).await {
+                        Ok(tolerated) if tolerated.contains(&local) => return Ok(tolerated),
                         Ok(_) => {}
                         Err(error) if error.fault == Fault::Diverged => may_be_harmless = false,
                         Err(error) => return Err(error),
                     }
                 }
-                // A fork is no matter of the report's age.
-                let forked =
-                    matches!((&held, &mine), (Position::Postgres(held), Position::Postgres(mine)) if held.has_parted_from(mine));
-                newest = Some(held);
+                // A stale report cannot explain a timeline fork.
+                let forked = matches!((&remote, &local), (Position::Postgres(remote), Position::Postgres(local)) if remote.has_diverged_from(local));
+                newest = Some(remote);
                 if forked {
                     break;
                 }
             }
-            if Instant::now() > until {
+            if Instant::now() > deadline {
                 break;
             }
             sleep(Duration::from_millis(100)).await;
         }
         match newest {
-            Some(held) => Err(EngineError::new("follow", Fault::Diverged, format!("holds {mine}, the primary holds {held}"))),
+            Some(remote) => {
+                Err(EngineError::new("follow", Fault::Diverged, format!("holds {local}, the primary holds {remote}")))
+            }
             None => Err(EngineError::new("follow", Fault::Refused, format!("{primary} has not reported its position yet"))),
         }
     }
@@ -234,7 +234,7 @@ mod tests {
         let superseded = CancellationToken::new();
         assert!(until_superseded(slow_start(), &superseded, Duration::ZERO).await.is_ok());
         superseded.cancel();
-        assert!(until_superseded(slow_start(), &superseded, SHORT).await.is_ok());
+        assert!(until_superseded(slow_start(), &superseded, TIMEOUT).await.is_ok());
         let abandoned = until_superseded(std::future::pending(), &superseded, Duration::ZERO).await;
         assert_eq!(abandoned.map_err(|error| error.fault), Err(Fault::Timeout));
     }

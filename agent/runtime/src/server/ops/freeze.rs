@@ -2,45 +2,43 @@
 
 use regent_core::Position;
 use regent_core::member::OpOutcome;
-use regent_core::message::Unfit;
-use regent_engine::{EngineError, Fault, Held};
+use regent_core::message::Ineligible;
+use regent_engine::{EngineError, Fault, FrozenState};
 use tokio_util::sync::CancellationToken;
 
-use super::{Operator, SHORT};
+use super::{Executor, TIMEOUT};
 use crate::server::reachability;
 
-// === impl Operator ===
-
-impl Operator {
-    /// `reach` is the old primary's final position, which only a switchover has.
-    pub(super) async fn freeze(&self, reach: Option<&Position>) -> Result<OpOutcome, EngineError> {
-        let (held, unreachable) = tokio::join!(self.stop_receiving(reach), self.unreachable(reach.is_some()));
-        let held = held?;
-        let unfit = unreachable.map(Unfit::For).or(held.unfit);
-        Ok(OpOutcome::Held { position: held.position, origin: held.origin, system_id: String::new(), unfit })
+impl Executor {
+    /// `target` is the old primary's final position, which only a switchover has.
+    pub(super) async fn freeze(&self, target: Option<&Position>) -> Result<OpOutcome, EngineError> {
+        let (frozen, unreachable) = tokio::join!(self.stop_receiving(target), self.unreachable(target.is_some()));
+        let frozen = frozen?;
+        let unfit = unreachable.map(Ineligible::For).or(frozen.unfit);
+        Ok(OpOutcome::Held { position: frozen.position, origin: frozen.origin, system_id: String::new(), unfit })
     }
 
     /// An errant transaction may keep a MariaDB replica from applying what only it has acknowledged.
-    async fn stop_receiving(&self, reach: Option<&Position>) -> Result<Held, EngineError> {
-        let freeze = || self.engine.freeze(self.shared.host(), reach, SHORT);
-        let held = freeze().await;
-        if held.as_ref().is_ok_and(|held| !matches!(held.unfit, Some(Unfit::For(_)))) {
-            return held;
+    async fn stop_receiving(&self, target: Option<&Position>) -> Result<FrozenState, EngineError> {
+        let freeze = || self.engine.freeze(self.shared.host(), target, TIMEOUT);
+        let frozen = freeze().await;
+        if frozen.as_ref().is_ok_and(|frozen| !matches!(frozen.unfit, Some(Ineligible::For(_)))) {
+            return frozen;
         }
-        match self.remove_errant(SHORT, &CancellationToken::new()).await {
+        match self.remove_errant(TIMEOUT, &CancellationToken::new()).await {
             Ok(true) => freeze().await,
             // The position may have changed.
             Err(error) if error.fault == Fault::Timeout => Err(error),
-            _ => held,
+            _ => frozen,
         }
     }
 
     /// This is the last moment for a rollback. After the promotion, no replica could fetch what an unreachable primary has written.
     async fn unreachable(&self, is_switchover: bool) -> Option<String> {
         let former = self.state.borrow().primary.as_ref()?.member;
-        if !is_switchover || former.is_outside() {
+        if !is_switchover || former.is_source() {
             return None;
         }
-        reachability::ask(&self.shared, former, self.shared.me).await
+        reachability::probe_from(&self.shared, former, self.shared.me).await
     }
 }

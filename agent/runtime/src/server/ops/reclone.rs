@@ -4,68 +4,66 @@ use std::time::Duration;
 
 use regent_core::MemberId;
 use regent_engine::{Donor, EngineError, Fault};
-use regent_supervisor::protocol::{Ask, Done, Job};
+use regent_supervisor::protocol::{Job, Rpc, RpcReply};
 
-use super::{Operator, SHORT, SWAP_IN};
+use super::{Executor, SWAP_TIMEOUT, TIMEOUT};
 use crate::security::replication_tls;
 use crate::server::clone_stream::fetch;
 
-/// Longest checkpoint before a rewind.
-const PREPARE_REWIND: Duration = Duration::from_secs(120);
+/// For the checkpoint before a rewind.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(120);
 
-// === impl Operator ===
-
-impl Operator {
-    /// A copy beside the old directory, swapped in when it is complete. The old one is kept until the copy follows.
+impl Executor {
+    /// Clones next to the old directory, and swaps the copy in when it is complete. The old one is kept until the copy replicates.
     ///
-    /// From the primary, never from a replica. A copy must hold all that this member wrote when it was primary: servers of the MySQL
-    /// family drop events of their own from a stream, so what such a copy lacks it never gets. And appliers that run in parallel
-    /// leave MariaDB's copy with prepared transactions that no binlog decides (MDEV-36025).
+    /// The donor is always the primary. The copy must contain everything that this member wrote as primary, because MySQL and
+    /// MariaDB skip replicated events with their own server ID. Also, parallel appliers leave a MariaDB copy with prepared
+    /// transactions that no binlog resolves (MDEV-36025).
     pub(super) async fn reclone(&self, primary: MemberId, rewind: bool) -> Result<(), EngineError> {
         let host = self.shared.host();
-        if let Some(cluster) = self.proven_cluster()
-            && let Err(error) = host.ask(Ask::Claim { cluster, proven: false }, SHORT).await
+        if let Some(cluster) = self.established_id()
+            && let Err(error) = host.ask(Rpc::Claim { cluster, proven: false }, TIMEOUT).await
             && error.fault == Fault::Foreign
         {
             return Err(error);
         }
-        if rewind && self.is_of_the_past() {
-            let why = "the other site was restored to another point in time: a full reclone is required";
-            return Err(EngineError::new("rewind", Fault::Diverged, why));
+        if rewind && self.is_other_incarnation() {
+            let reason = "the other site was restored to another point in time: a full reclone is required";
+            return Err(EngineError::new("rewind", Fault::Diverged, reason));
         }
-        self.see_supervisor(primary)?;
-        let line = self.line_of(primary).await?;
-        let (donor_host, port) = if rewind { self.address_to_rewind_by(primary)? } else { self.address_of(primary)? };
-        let outside = match primary.is_outside() && !rewind {
-            true => Some(self.donor_outside((donor_host.as_str(), port)).await?),
+        self.check_supervisor(primary)?;
+        let lineage = self.donor_lineage(primary).await?;
+        let (donor_host, port) = if rewind { self.rewind_source(primary)? } else { self.address_of(primary)? };
+        let external = match primary.is_source() && !rewind {
+            true => Some(self.external_donor((donor_host.as_str(), port)).await?),
             false => None,
         };
 
-        if rewind && let Err(error) = self.engine.prepare_stop(PREPARE_REWIND).await {
-            // Only a server that stopped in time, and so cleanly, can be rewound.
+        if rewind && let Err(error) = self.engine.prepare_stop(CHECKPOINT_TIMEOUT).await {
+            // A rewind needs a clean shutdown, so the server must stop within its timeout.
             tracing::debug!(%error, "Cannot prepare the server for a clean shutdown; stopping it anyway");
         }
         self.stop().await?;
-        replication_tls::meet(&self.shared, &*self.engine, primary).await?;
+        replication_tls::ensure_trust(&self.shared, &*self.engine, primary).await?;
         let mut donor = Donor {
             member: primary,
             host: donor_host,
             port,
             bytes: None,
-            keeps_log: !self.state.borrow().stands_by(),
+            keeps_log: !self.state.borrow().is_standby(),
             stream: None,
         };
         if rewind {
             tracing::info!(donor = %donor.member, "Rewinding the data to the primary's history");
             self.wal_recovery()?.rewind(host, &donor).await?;
-            if primary.is_outside() {
+            if primary.is_source() {
                 self.claim_copy().await?;
             }
             self.shared.rejoined_by("rewind");
             return Ok(());
         }
-        let copied = match &outside {
-            Some(outside) => outside.copy(host, &self.databases()).await?,
+        let copied = match &external {
+            Some(external) => external.copy(host, &self.databases()).await?,
             None => false,
         };
         if !copied {
@@ -76,25 +74,25 @@ impl Operator {
             drop(pump);
             copied?;
         }
-        // While nobody knows whose they are, positions tell.
-        self.keep_line(None).await;
-        match host.ask(Ask::Run(Job::SwapIn), SWAP_IN).await? {
-            Done::Ok => {}
+        // While the lineage is unknown, positions are compared instead.
+        self.save_lineage(None).await;
+        match host.ask(Rpc::Run(Job::SwapIn), SWAP_TIMEOUT).await? {
+            RpcReply::Ok => {}
             other => return Err(EngineError::new("swap the copy in", Fault::Tool, format!("unexpected reply {other:?}"))),
         }
-        if let Some(outside) = outside {
-            outside.inherit(host).await?;
+        if let Some(external) = external {
+            external.inherit(host).await?;
             self.claim_copy().await?;
         }
-        self.keep_line(line).await;
+        self.save_lineage(lineage).await;
         self.shared.recloned();
         tracing::info!("The copy is in place");
         Ok(())
     }
 
-    /// Another cluster's mark came with its data.
+    /// Replaces the other cluster's ID marker, which was copied with its data.
     async fn claim_copy(&self) -> Result<(), EngineError> {
-        let Some(cluster) = self.proven_cluster() else { return Ok(()) };
-        self.shared.host().ask(Ask::Claim { cluster, proven: true }, SHORT).await.map(drop)
+        let Some(cluster) = self.established_id() else { return Ok(()) };
+        self.shared.host().ask(Rpc::Claim { cluster, proven: true }, TIMEOUT).await.map(drop)
     }
 }

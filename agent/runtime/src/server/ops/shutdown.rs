@@ -12,22 +12,20 @@ use regent_node::state::final_position::{self, FinalPosition};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::stop::DEMOTE_MIN;
-use super::{DEMOTE, Operator, SHORT};
+use super::{DEMOTE_TIMEOUT, Executor, TIMEOUT};
 use crate::shutdown::{POLL, peers};
 
 /// How long replicas get to receive the last transactions. The others receive them after the next start.
-const CATCH_UP: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
-// === impl Operator ===
-
-impl Operator {
+impl Executor {
     pub(super) async fn end_writes(&self, epoch: Epoch) -> Result<OpOutcome, EngineError> {
         let stopped = self.engine.kind() == EngineKind::Postgres;
         let position = if stopped { self.shut_down_postgres().await? } else { Some(self.make_read_only(epoch).await?) };
         if let Some(position) = &position {
-            self.tell_archiver(epoch, position.clone(), clock::wall_ms()).await;
+            self.notify_archiver(epoch, position.clone(), clock::wall_ms()).await;
             // PostgreSQL's shutdown waits for its replicas by itself.
-            if !stopped && timeout(CATCH_UP.min(self.stop_patience / 3), self.replicas_reach(position)).await.is_err() {
+            if !stopped && timeout(CATCH_UP_TIMEOUT.min(self.stop_timeout / 3), self.await_replicas(position)).await.is_err() {
                 tracing::warn!(%position, "Shutting down before all replicas have received the final position");
             }
         }
@@ -36,7 +34,7 @@ impl Operator {
 
     /// A fast shutdown closes a session that waits for a replica without acknowledging its commit, so it is always safe.
     async fn shut_down_postgres(&self) -> Result<Option<Position>, EngineError> {
-        if let Err(error) = self.engine.demote(DEMOTE).await {
+        if let Err(error) = self.engine.demote(DEMOTE_TIMEOUT).await {
             tracing::warn!(%error, "The shutdown terminates all client sessions");
         }
         self.stop().await?;
@@ -53,7 +51,7 @@ impl Operator {
 
     /// MySQL and MariaDB become read-only only after every running commit, so success proves that none waits for a replica.
     async fn make_read_only(&self, epoch: Epoch) -> Result<Position, EngineError> {
-        let until = Instant::now() + self.stop_patience / 3;
+        let until = Instant::now() + self.stop_timeout / 3;
         let mut deadline = DEMOTE_MIN;
         loop {
             let error = match self.engine.demote(deadline).await {
@@ -61,12 +59,12 @@ impl Operator {
                 Ok(Demoted::StopIt) => return Err(EngineError::new("shut down", Fault::Server, "the server is still writable")),
                 Err(error) => error,
             };
-            let asked_ms = clock::wall_ms();
-            let status = self.engine.status(SHORT).await?;
+            let queried_ms = clock::wall_ms();
+            let status = self.engine.status(TIMEOUT).await?;
             let acknowledges = |peer: &MemberView| peer.role == Role::Replica && peer.in_sync_set;
             let is_stuck = status.waiting_commits > 0 && !peers(&self.shared).await.iter().any(acknowledges);
             if is_stuck || Instant::now() >= until {
-                self.tell_archiver(epoch, status.position, asked_ms).await;
+                self.notify_archiver(epoch, status.position, queried_ms).await;
                 return Err(if is_stuck {
                     EngineError::new("shut down", Fault::Refused, "commits wait for a replica")
                 } else {
@@ -74,24 +72,24 @@ impl Operator {
                 });
             }
             tracing::info!(%error, "Closing the sessions that block the shutdown");
-            self.engine.close_blockers(SHORT).await?;
-            deadline = DEMOTE;
+            self.engine.close_blockers(TIMEOUT).await?;
+            deadline = DEMOTE_TIMEOUT;
             sleep(POLL).await;
         }
     }
 
-    async fn replicas_reach(&self, position: &Position) {
+    async fn await_replicas(&self, position: &Position) {
         let is_behind =
-            |peer: &MemberView| peer.role == Role::Replica && peer.held.as_ref().is_some_and(|held| !held.contains(position));
+            |peer: &MemberView| peer.role == Role::Replica && peer.held.as_ref().is_some_and(|pos| !pos.contains(position));
         while peers(&self.shared).await.iter().any(is_behind) {
             sleep(POLL).await;
         }
     }
 
-    async fn tell_archiver(&self, epoch: Epoch, position: Position, at_ms: u64) {
-        let (cluster_id, life) = (self.proven_cluster().unwrap_or_default(), self.state.borrow().life);
-        let (end, directory) = (FinalPosition { cluster_id, life, epoch, position, at_ms }, self.shared.exchange.clone());
-        let written = timeout(SHORT, tokio::task::spawn_blocking(move || final_position::write(&directory, &end))).await;
+    async fn notify_archiver(&self, epoch: Epoch, position: Position, at_ms: u64) {
+        let (cluster_id, incarnation) = (self.established_id().unwrap_or_default(), self.state.borrow().life);
+        let (end, directory) = (FinalPosition { cluster_id, incarnation, epoch, position, at_ms }, self.shared.exchange.clone());
+        let written = timeout(TIMEOUT, tokio::task::spawn_blocking(move || final_position::write(&directory, &end))).await;
         if !matches!(written, Ok(Ok(Ok(())))) {
             tracing::warn!(
                 ?written,

@@ -3,203 +3,206 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use regent_core::line::{Kin, Line};
+use regent_core::lineage::{Lineage, LineageRelation};
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::{EngineKind, MemberId};
 use regent_engine::{EngineError, ExternalServer, Fault, Upstream};
 use regent_node::external::ExternalPrimary;
-use regent_supervisor::protocol::{Ask, Done, Job};
+use regent_supervisor::protocol::{Job, Rpc, RpcReply};
 use tokio::time::{Instant, sleep};
 
-use super::{ASK_PRIMARY, Operator, SHORT};
+use super::{Executor, PEER_TIMEOUT, TIMEOUT};
 
 const FOLLOW: &str = "follow";
-/// Said by a member of a site that was declared lost or has served alone, and was closed when both met again.
-const KEPT: &str = "it may hold acknowledged writes that the other site never received: nothing was changed. To \
+/// The error on a member whose site was declared lost or served on its own, and was fenced when the sites reconnected.
+const UNREPLICATED_WRITES: &str = "it may hold acknowledged writes that the other site never received: nothing was changed. To \
      discard them: `regentctl reinit MEMBER`. To keep them: stop the other site permanently, then `regentctl take-over --lost \
      --to MEMBER`";
-/// Between two looks at a server there.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// A replica there has applied within this what its primary held.
-const CATCHES_UP: Duration = Duration::from_secs(60);
-/// What the site's primary lacks for so long was lost there. Before that a commit may only wait for its replicas.
-const LOST: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Time for a replica of the other site to reach its primary's position.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Transactions that the site's primary lacks for this long were lost there. Until then, a commit may just be waiting for replicas.
+const LOSS_GRACE: Duration = Duration::from_secs(20);
 
-// === impl Operator ===
-
-impl Operator {
+impl Executor {
     /// The other site, while this cluster follows one.
     pub(super) fn site(&self) -> Option<&ExternalPrimary> {
-        self.shared.outside.as_ref().filter(|outside| outside.is_site() && self.state.borrow().stands_by())
+        self.shared.external.as_ref().filter(|source| source.is_site() && self.state.borrow().is_standby())
     }
 
-    /// Whose data that site has by now.
-    fn line_there(&self, site: &ExternalPrimary) -> Option<Line> {
-        site.line_there(&self.state.borrow())
+    /// The other site's current data lineage.
+    fn site_lineage(&self, site: &ExternalPrimary) -> Option<Lineage> {
+        site.remote_lineage(&self.state.borrow())
     }
 
-    /// What the data of this member are to those.
-    fn kin(&self, site: &ExternalPrimary) -> Kin {
-        site.kin(&self.state.borrow())
+    /// How this member's data relate to the other site's.
+    fn relation(&self, site: &ExternalPrimary) -> LineageRelation {
+        site.lineage_relation(&self.state.borrow())
     }
 
-    /// Before anything is compared: the server holds a part of what the site has, as far as that can be known without it.
-    pub(super) async fn compare_lines(&self, site: &ExternalPrimary) -> Result<(), EngineError> {
-        let kin = self.kin(site);
-        if kin == Kin::Near && self.was_kept(site).await? {
+    /// Fails unless the lineages show that the local data are a prefix of the site's. It runs before positions are compared.
+    pub(super) async fn check_lineage(&self, site: &ExternalPrimary) -> Result<(), EngineError> {
+        let relation = self.relation(site);
+        if relation == LineageRelation::Near && self.history_survived(site).await? {
             return Ok(());
         }
-        let parted = match kin {
-            Kin::Near => {
-                let why = "its data have diverged from a later primary of the other site";
-                EngineError::new(FOLLOW, Fault::Diverged, why)
+        let diverged = match relation {
+            LineageRelation::Near => {
+                let reason = "its data have diverged from a later primary of the other site";
+                EngineError::new(FOLLOW, Fault::Diverged, reason)
             }
-            Kin::Past => {
-                let why = "the other site was restored to another point in time: recloning from it";
-                EngineError::new(FOLLOW, Fault::Diverged, why)
+            LineageRelation::Past => {
+                let reason = "the other site was restored to another point in time: recloning from it";
+                EngineError::new(FOLLOW, Fault::Diverged, reason)
             }
-            Kin::Strange => strange(FOLLOW),
+            LineageRelation::Strange => foreign_site(FOLLOW),
         };
-        // Its receiver may have come back there by itself.
-        if let Err(error) = self.engine.freeze(self.shared.host(), None, SHORT).await {
+        // The receiver may have reconnected to that site automatically.
+        if let Err(error) = self.engine.freeze(self.shared.host(), None, TIMEOUT).await {
             tracing::warn!(%error, "The server may still be replicating from the other site");
         }
-        Err(parted)
+        Err(diverged)
     }
 
-    /// The next source at the other site must hold all that came from the one before it: else histories would look as if they had parted.
+    /// Waits until a new upstream at the other site has all transactions received from the previous one. Otherwise the histories
+    /// would appear diverged.
     pub(super) async fn change_source(&self, site: &ExternalPrimary, upstream: &Upstream) -> Result<(), EngineError> {
         // PostgreSQL's receiver waits for a source that is behind it.
         if site.is_followed() || self.engine.kind() == EngineKind::Postgres {
             return Ok(());
         }
-        let held = self.engine.freeze(self.shared.host(), None, SHORT).await?.position;
+        let local = self.engine.freeze(self.shared.host(), None, TIMEOUT).await?.position;
         let address = format!("{}:{}", upstream.host, upstream.port);
-        let Some(source) = self.engine.outside(&site.reach_at(&*self.engine, &address)?) else { return Ok(()) };
-        let until = Instant::now() + SHORT;
-        while !source.look(SHORT).await?.position.contains(&held) {
-            if Instant::now() < until {
-                sleep(LOOK_AGAIN).await;
+        let Some(source) = self.engine.outside(&site.trusted_endpoint_at(&*self.engine, &address)?) else { return Ok(()) };
+        let deadline = Instant::now() + TIMEOUT;
+        while !source.look(TIMEOUT).await?.position.contains(&local) {
+            if Instant::now() < deadline {
+                sleep(POLL_INTERVAL).await;
                 continue;
             }
-            let is_lost = !self.outside()?.look(SHORT).await?.position.contains(&held);
-            return Err(if site.lacks(is_lost) > LOST {
+            let is_lost = !self.source()?.look(TIMEOUT).await?.position.contains(&local);
+            return Err(if site.track_behind(is_lost) > LOSS_GRACE {
                 EngineError::new(
                     FOLLOW,
                     Fault::Diverged,
-                    format!("the other site has lost a part of {held}, which this member holds"),
+                    format!("the other site has lost a part of {local}, which this member holds"),
                 )
             } else {
-                let lacks = format!("{address} lacks transactions received from the previous upstream server: retrying shortly");
-                EngineError::new(FOLLOW, Fault::Refused, lacks)
+                let detail = format!("{address} lacks transactions received from the previous upstream server: retrying shortly");
+                EngineError::new(FOLLOW, Fault::Refused, detail)
             });
         }
-        site.lacks(false);
+        site.track_behind(false);
         Ok(())
     }
 
-    /// Whether all that this member holds was kept there, where it was away for more than one change of primary: MariaDB's servers give the
-    /// numbers of what they lost again. Asked before anything of the newest primary comes.
-    async fn was_kept(&self, site: &ExternalPrimary) -> Result<bool, EngineError> {
-        let Some((held, now)) = site.line().zip(self.line_there(site)) else { return Ok(true) };
-        let (before, newest) = (held.known.1, now.known.1);
-        if self.engine.kind() != EngineKind::Mariadb || site.is_joined() || held.served != now.served || newest <= before.next() {
+    /// Whether the other site still has all local transactions, if this member missed more than one change of primary there.
+    /// MariaDB reuses the sequence numbers of lost transactions. Call it before replicating from the newest primary.
+    async fn history_survived(&self, site: &ExternalPrimary) -> Result<bool, EngineError> {
+        let Some((local, remote)) = site.lineage().zip(self.site_lineage(site)) else { return Ok(true) };
+        let (before, newest) = (local.known.1, remote.known.1);
+        if self.engine.kind() != EngineKind::Mariadb
+            || site.is_continuous()
+            || local.served != remote.served
+            || newest <= before.next()
+        {
             return Ok(true);
         }
-        let mine = self.engine.status(SHORT).await?.position;
-        let told = site.beginnings().await;
-        let silent = || EngineError::new(FOLLOW, Fault::Refused, "no agent of the other site reports its promotion history");
-        Ok(told.ok_or_else(silent)?.kept(before, &mine))
+        let position = self.engine.status(TIMEOUT).await?.position;
+        let promotions = site.branch_points().await;
+        let no_reply = || EngineError::new(FOLLOW, Fault::Refused, "no agent of the other site reports its promotion history");
+        Ok(promotions.ok_or_else(no_reply)?.survived(before, &position))
     }
 
-    /// Of whom a copy is made. Of another site it is the replica that members receive from: the primary is ahead of it. It holds all that this
-    /// member ever wrote, for servers of MySQL's family pass over what bears their own number.
-    pub(super) async fn donor_outside(&self, (host, port): (&str, u16)) -> Result<Box<dyn ExternalServer>, EngineError> {
-        let primary = self.outside()?;
+    /// The external server to clone from. At another site this is the replica that members replicate from, because the primary is
+    /// ahead of it. It must have everything that this member ever wrote, because MySQL and MariaDB skip events with their own
+    /// server ID.
+    pub(super) async fn external_donor(&self, (host, port): (&str, u16)) -> Result<Box<dyn ExternalServer>, EngineError> {
+        let primary = self.source()?;
         let Some(site) = self.site().filter(|_| self.engine.kind() != EngineKind::Postgres) else { return Ok(primary) };
-        let wanted = primary.look(SHORT).await?.position;
-        let place = site.reach_at(&*self.engine, &format!("{host}:{port}"))?;
-        let Some(donor) = self.engine.outside(&place) else { return Ok(primary) };
-        let until = Instant::now() + CATCHES_UP;
-        while !donor.look(SHORT).await?.position.contains(&wanted) {
-            if Instant::now() > until {
-                let why = format!("{host}:{port} of the other site lags behind its primary: retrying shortly");
-                return Err(EngineError::new("copy", Fault::Refused, why));
+        let target = primary.look(TIMEOUT).await?.position;
+        let endpoint = site.trusted_endpoint_at(&*self.engine, &format!("{host}:{port}"))?;
+        let Some(donor) = self.engine.outside(&endpoint) else { return Ok(primary) };
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        while !donor.look(TIMEOUT).await?.position.contains(&target) {
+            if Instant::now() > deadline {
+                let reason = format!("{host}:{port} of the other site lags behind its primary: retrying shortly");
+                return Err(EngineError::new("copy", Fault::Refused, reason));
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(donor)
     }
 
-    /// PostgreSQL's data come with the mark of the other cluster. An older supervisor leaves it there until this agent has claimed them: if that
-    /// one was killed before, they would be refused at each start, and with them each new copy.
-    pub(super) fn see_supervisor(&self, donor: MemberId) -> Result<(), EngineError> {
-        let is_marked = donor.is_outside() && self.site().is_some() && self.engine.kind() == EngineKind::Postgres;
-        if !is_marked || self.shared.disowns.load(Ordering::Relaxed) {
+    /// A PostgreSQL clone includes the other cluster's ID marker. An older supervisor leaves it until this agent claims the data.
+    /// If the agent were killed before that, every start and every reclone would be refused.
+    pub(super) fn check_supervisor(&self, donor: MemberId) -> Result<(), EngineError> {
+        let is_marked = donor.is_source() && self.site().is_some() && self.engine.kind() == EngineKind::Postgres;
+        if !is_marked || self.shared.clears_marker.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let why = "the supervisor of this member is older than its agent, and cannot clone from another site: restart it first (on \
+        let reason = "the supervisor of this member is older than its agent, and cannot clone from another site: restart it first (on \
              Kubernetes: delete the pod)";
-        Err(EngineError::new("copy", Fault::Refused, why))
+        Err(EngineError::new("copy", Fault::Refused, reason))
     }
 
-    /// Whose data a copy of `donor`'s will be; `None` where this cluster follows no other, or nobody knows.
+    /// The lineage that a clone of `donor` will have. `None` if it is unknown, or this cluster follows no other site.
     ///
     /// # Errors
-    /// The donor, another member, holds data that do not count any more. Or the site is another cluster, whose data may replace nobody's.
-    pub(super) async fn line_of(&self, donor: MemberId) -> Result<Option<Line>, EngineError> {
+    /// The donor is a member with obsolete data, or the site is an unrelated cluster whose data must not replace a member's.
+    pub(super) async fn donor_lineage(&self, donor: MemberId) -> Result<Option<Lineage>, EngineError> {
         let Some(site) = self.site() else { return Ok(None) };
-        if self.kin(site) == Kin::Strange {
-            return Err(strange("copy"));
+        if self.relation(site) == LineageRelation::Strange {
+            return Err(foreign_site("copy"));
         }
         let may_replace = site.may_replace(&self.state.borrow());
         if !may_replace && !self.is_empty().await {
-            return Err(EngineError::new("copy", Fault::Foreign, KEPT));
+            return Err(EngineError::new("copy", Fault::Foreign, UNREPLICATED_WRITES));
         }
-        let now = self.line_there(site);
-        if donor.is_outside() {
-            return Ok(now);
+        let remote = self.site_lineage(site);
+        if donor.is_source() {
+            return Ok(remote);
         }
-        let told = self.shared.consensus().call(donor, PeerRequest::MemberStatus, ASK_PRIMARY).await;
-        let held = if let Ok(PeerReply::Member(view)) = told { view.line.map(|line| *line) } else { None };
-        match held.as_ref().zip(now).is_none_or(|(held, now)| held.kin(&now) == Kin::Near) {
-            true => Ok(held),
+        let reply = self.shared.consensus().call(donor, PeerRequest::MemberStatus, PEER_TIMEOUT).await;
+        let lineage = if let Ok(PeerReply::Member(view)) = reply { view.line.map(|line| *line) } else { None };
+        match lineage.as_ref().zip(remote).is_none_or(|(lineage, remote)| lineage.relation_to(&remote) == LineageRelation::Near) {
+            true => Ok(lineage),
             false => {
                 Err(EngineError::new("copy", Fault::Refused, format!("{donor} must itself be recloned from the other site")))
             }
         }
     }
 
-    /// Whether the data directory is. While a server runs on it nobody looks.
+    /// Whether the data directory is empty. It is not inspected while a server runs.
     async fn is_empty(&self) -> bool {
-        let found = self.shared.host().ask(Ask::Run(Job::Inspect), SHORT).await;
-        matches!(found, Ok(Done::Inspected { empty: true, .. }))
+        let found = self.shared.host().ask(Rpc::Run(Job::Inspect), TIMEOUT).await;
+        matches!(found, Ok(RpcReply::Inspected { empty: true, .. }))
     }
 
-    /// What parted from the other site is copied anew, but for what people may rely on.
-    pub(super) fn or_kept(&self, primary: MemberId, error: EngineError) -> EngineError {
-        let parted = error.fault == Fault::Diverged && primary.is_outside();
-        match self.site().is_some_and(|site| parted && !site.may_replace(&self.state.borrow())) {
-            true => EngineError::new(FOLLOW, Fault::Foreign, format!("{KEPT} ({})", error.detail)),
+    /// Turns a divergence from the other site into a refusal if the reclone would discard writes that users may rely on.
+    pub(super) fn protect_writes(&self, primary: MemberId, error: EngineError) -> EngineError {
+        let diverged = error.fault == Fault::Diverged && primary.is_source();
+        match self.site().is_some_and(|site| diverged && !site.may_replace(&self.state.borrow())) {
+            true => EngineError::new(FOLLOW, Fault::Foreign, format!("{UNREPLICATED_WRITES} ({})", error.detail)),
             false => error,
         }
     }
 
-    pub(super) async fn keep_line(&self, line: Option<Line>) {
+    pub(super) async fn save_lineage(&self, lineage: Option<Lineage>) {
         if let Some(site) = self.site() {
-            site.keep_line(line).await;
+            site.save_lineage(lineage).await;
         }
     }
 
-    /// Whether what this member holds is of another life than what the site has: then a rewind helps nobody.
-    pub(super) fn is_of_the_past(&self) -> bool {
-        self.site().is_some_and(|site| self.kin(site) != Kin::Near)
+    /// Whether the local data are of another incarnation than the site's. A rewind cannot fix that.
+    pub(super) fn is_other_incarnation(&self) -> bool {
+        self.site().is_some_and(|site| self.relation(site) != LineageRelation::Near)
     }
 }
 
-/// What this member holds may be all that is left of what people had.
-fn strange(doing: &'static str) -> EngineError {
-    let why = "another cluster answers at the address of the source site: nothing was changed. Correct `move_in.site`, or run \
+/// The local data are kept, because they may be the last copy.
+fn foreign_site(op: &'static str) -> EngineError {
+    let reason = "another cluster answers at the address of the source site: nothing was changed. Correct `move_in.site`, or run \
          `regentctl reinit MEMBER` to use that cluster's data";
-    EngineError::new(doing, Fault::Foreign, why)
+    EngineError::new(op, Fault::Foreign, reason)
 }

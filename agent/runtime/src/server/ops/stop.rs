@@ -8,42 +8,40 @@ use regent_core::member::OpOutcome;
 use regent_core::settings::Acknowledge;
 use regent_engine::{Demoted, EngineError, Fault};
 use regent_proxyapi::DRAIN_BUDGET;
-use regent_supervisor::protocol::{Ask, Done, Exited};
+use regent_supervisor::protocol::{Exited, Rpc, RpcReply};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{DEMOTE, Operator, SHORT};
+use super::{DEMOTE_TIMEOUT, Executor, TIMEOUT};
 use crate::shared::Shared;
 
-/// While a server stops, the agent's own connections are ended this often.
-const DISCONNECT_EACH: Duration = Duration::from_millis(200);
+/// How often the agent closes its own connections while the server stops.
+const DISCONNECT_INTERVAL: Duration = Duration::from_millis(200);
 /// The coordinator turns a switchover into a failover after 5 s. A refusal must reach it before that.
 const REFUSE_WITHIN: Duration = Duration::from_millis(4500);
 /// MySQL waits at least a second for locks. A demotion that misses its deadline ends with a killed server.
 pub(super) const DEMOTE_MIN: Duration = Duration::from_secs(2);
 
-// === impl Operator ===
-
-impl Operator {
+impl Executor {
     /// No fence waits for the drain: the member kills the server without waiting for an operation, and the exit cancels this one.
     pub(super) async fn prepare_stop(&self) -> Result<OpOutcome, EngineError> {
-        let began = Instant::now();
+        let started = Instant::now();
         // The demotion follows even if this fails.
-        let prepared = self.engine.prepare_stop(DEMOTE).await;
-        let has_proxies = self.shared.proxies.drain(drain_budget(began.elapsed())).await;
-        self.shared.prepared_in.send_replace(if has_proxies { began.elapsed() } else { Duration::ZERO });
+        let prepared = self.engine.prepare_stop(DEMOTE_TIMEOUT).await;
+        let has_proxies = self.shared.proxies.drain(drain_budget(started.elapsed())).await;
+        self.shared.prepare_time.send_replace(if has_proxies { started.elapsed() } else { Duration::ZERO });
         prepared.map(|()| OpOutcome::Done)
     }
 
     pub(super) async fn demote(&self) -> Result<OpOutcome, EngineError> {
         let waits_for_locks = self.engine.kind() != EngineKind::Postgres;
-        let deadline = if waits_for_locks { demotion_deadline(*self.shared.prepared_in.borrow()) } else { DEMOTE };
+        let deadline = if waits_for_locks { demotion_deadline(*self.shared.prepare_time.borrow()) } else { DEMOTE_TIMEOUT };
         match self.engine.demote(deadline).await? {
             Demoted::Fenced(position) => Ok(OpOutcome::Final { position: Some(position), stopped: false }),
             Demoted::StopIt => {
                 let host = self.shared.host();
-                let how = self.engine.stop_mode();
-                let kill_after_ms = millis(DEMOTE);
-                host.ask(Ask::Stop { how, kill_after_ms }, DEMOTE + SHORT).await?;
+                let mode = self.engine.stop_mode();
+                let kill_after_ms = millis(DEMOTE_TIMEOUT);
+                host.ask(Rpc::Stop { how: mode, kill_after_ms }, DEMOTE_TIMEOUT + TIMEOUT).await?;
                 let position = self.engine.stopped_position(host).await.unwrap_or_else(|error| {
                     tracing::warn!(%error, "The final position cannot be read");
                     None
@@ -55,37 +53,38 @@ impl Operator {
 
     pub(super) async fn soft_fence(&self) -> Result<OpOutcome, EngineError> {
         let settings = self.state.borrow().settings.clone();
-        let time = Duration::from_millis(settings.stop_budget_ms.saturating_sub(settings.kill_budget_ms));
-        self.engine.soft_fence(time).await.map(|()| OpOutcome::Done)
+        let budget = Duration::from_millis(settings.stop_budget_ms.saturating_sub(settings.kill_budget_ms));
+        self.engine.soft_fence(budget).await.map(|()| OpOutcome::Done)
     }
 
-    /// Where only the kernel may have what was received: what is applied is on disk, and needs no memory after the machine's restart.
-    pub(super) async fn settle_and_stop(&self) -> Result<OpOutcome, EngineError> {
+    /// With `acknowledge: memory`, received transactions may be only in the page cache. Applying them first makes them survive a
+    /// reboot.
+    pub(super) async fn apply_and_stop(&self) -> Result<OpOutcome, EngineError> {
         if let Some(binlog) = self.engine.binlog_replication()
-            && let Err(error) = binlog.hand_on(false, SHORT).await
+            && let Err(error) = binlog.hand_on(false, TIMEOUT).await
         {
             tracing::debug!(%error, "An older agent might not recover this server automatically");
         }
         let unsynced = self.state.borrow().settings.acknowledge == Acknowledge::Memory;
-        let settled = if unsynced { self.freeze(None).await.ok() } else { None };
-        if let Done::Stopped(Some(Exited { signal: Some(signal), .. })) = self.ask_to_stop().await? {
+        let applied = if unsynced { self.freeze(None).await.ok() } else { None };
+        if let RpcReply::Stopped(Some(Exited { signal: Some(signal), .. })) = self.request_stop().await? {
             let detail = format!("the server ended by signal {signal}, and will run crash recovery");
             return Err(EngineError::new("shut down", Fault::Server, detail));
         }
-        Ok(settled.unwrap_or(OpOutcome::Done))
+        Ok(applied.unwrap_or(OpOutcome::Done))
     }
 
     pub(super) async fn stop(&self) -> Result<(), EngineError> {
-        self.ask_to_stop().await.map(drop)
+        self.request_stop().await.map(drop)
     }
 
-    async fn ask_to_stop(&self) -> Result<Done, EngineError> {
-        let how = self.engine.stop_mode();
-        let kill_after_ms = millis(self.stop_patience);
-        let mut stopped = pin!(self.shared.host().ask(Ask::Stop { how, kill_after_ms }, self.stop_patience + SHORT));
+    async fn request_stop(&self) -> Result<RpcReply, EngineError> {
+        let mode = self.engine.stop_mode();
+        let kill_after_ms = millis(self.stop_timeout);
+        let mut stopped = pin!(self.shared.host().ask(Rpc::Stop { how: mode, kill_after_ms }, self.stop_timeout + TIMEOUT));
         loop {
-            // Again and again: a probe may have come back in before the server's doors were shut.
-            match timeout(DISCONNECT_EACH, &mut stopped).await {
+            // Repeated, because a probe may reconnect before the server stops listening.
+            match timeout(DISCONNECT_INTERVAL, &mut stopped).await {
                 Ok(result) => return result,
                 Err(_) => {
                     self.engine.disconnect();
@@ -96,13 +95,13 @@ impl Operator {
     }
 }
 
-/// Asks the supervisor to kill, until it has: nothing may keep a fence from happening. Returns whether there was a server, whose
-/// exit follows then; `None` if the supervisor did not do it.
+/// Has the supervisor kill the server, with retries, because fencing must not fail. Returns whether a server was running, in
+/// which case its exit event follows. `None` if all attempts failed.
 pub(crate) async fn kill(shared: &Shared) -> Option<bool> {
     let mut pause = Duration::from_millis(20);
     for _ in 0..20 {
-        match timeout(SHORT, shared.host().ask(Ask::Kill, SHORT)).await {
-            Ok(Ok(Done::Stopped(exited))) => return Some(exited.is_some()),
+        match timeout(TIMEOUT, shared.host().ask(Rpc::Kill, TIMEOUT)).await {
+            Ok(Ok(RpcReply::Stopped(exited))) => return Some(exited.is_some()),
             Ok(Ok(_)) => return Some(true),
             Ok(Err(error)) => tracing::error!(%error, "The supervisor failed to kill the server"),
             Err(_) => tracing::error!("The supervisor does not answer"),
@@ -113,14 +112,14 @@ pub(crate) async fn kill(shared: &Shared) -> Option<bool> {
     None
 }
 
-/// Half of what the checkpoint has left. The rest is for the demotion and for the target to catch up.
+/// Half of the time left after the checkpoint. The rest is for the demotion and for the target to catch up.
 fn drain_budget(spent: Duration) -> Duration {
-    DRAIN_BUDGET.min(DEMOTE.saturating_sub(spent) / 2)
+    DRAIN_BUDGET.min(DEMOTE_TIMEOUT.saturating_sub(spent) / 2)
 }
 
 /// In whole seconds like MySQL's lock wait, so that a full second remains after that wait.
 fn demotion_deadline(spent: Duration) -> Duration {
-    Duration::from_secs(REFUSE_WITHIN.saturating_sub(spent).as_secs()).clamp(DEMOTE_MIN, DEMOTE)
+    Duration::from_secs(REFUSE_WITHIN.saturating_sub(spent).as_secs()).clamp(DEMOTE_MIN, DEMOTE_TIMEOUT)
 }
 
 fn millis(time: Duration) -> u64 {
@@ -133,7 +132,7 @@ mod tests {
 
     #[test]
     fn mysql_refuses_in_time_after_a_slow_preparation_and_a_full_drain() {
-        assert_eq!((drain_budget(Duration::ZERO), demotion_deadline(Duration::ZERO)), (DRAIN_BUDGET, DEMOTE));
+        assert_eq!((drain_budget(Duration::ZERO), demotion_deadline(Duration::ZERO)), (DRAIN_BUDGET, DEMOTE_TIMEOUT));
         for preparation in (0..=3000).step_by(100).map(Duration::from_millis) {
             let spent = preparation + drain_budget(preparation);
             let lock_wait = demotion_deadline(spent) - Duration::from_secs(1);

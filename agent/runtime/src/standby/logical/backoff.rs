@@ -4,25 +4,22 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Doubled each time, up to five minutes.
-const FIRST: Duration = Duration::from_secs(2);
-const LONGEST: Duration = Duration::from_secs(300);
+const INITIAL_DELAY: Duration = Duration::from_secs(2);
+const MAX_DELAY: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
 pub(super) struct CopyBackoff {
-    /// The last one, and its end.
+    /// The last delay and when it ends.
     last: Option<(Duration, Instant)>,
 }
 
-// === impl CopyBackoff ===
-
 impl CopyBackoff {
     pub(super) fn begin(&mut self) {
-        let length = self.last.map_or(FIRST, |(length, _)| LONGEST.min(length * 2));
-        self.last = Some((length, Instant::now() + length));
+        let delay = self.last.map_or(INITIAL_DELAY, |(delay, _)| MAX_DELAY.min(delay * 2));
+        self.last = Some((delay, Instant::now() + delay));
     }
 
-    pub(super) fn lasts(&self) -> bool {
+    pub(super) fn is_active(&self) -> bool {
         self.last.is_some_and(|(_, end)| Instant::now() < end)
     }
 }

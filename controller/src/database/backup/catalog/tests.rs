@@ -10,8 +10,8 @@ fn now() -> Timestamp {
     NOW.parse().unwrap()
 }
 
-fn ms(ago: u64) -> u64 {
-    u64::try_from(now().as_millisecond()).unwrap() - ago * 1000
+fn ms_ago(age_s: u64) -> u64 {
+    u64::try_from(now().as_millisecond()).unwrap() - age_s * 1000
 }
 
 fn database() -> Database {
@@ -21,19 +21,19 @@ fn database() -> Database {
     database
 }
 
-fn base(id: &str, ago: u64) -> BaseStatus {
-    BaseStatus { id: id.to_owned(), at_ms: ms(ago), member: "shop-2".to_owned(), stored: 3 << 30, ..BaseStatus::default() }
+fn base(id: &str, age_s: u64) -> BaseStatus {
+    BaseStatus { id: id.to_owned(), at_ms: ms_ago(age_s), member: "shop-2".to_owned(), stored: 3 << 30, ..BaseStatus::default() }
 }
 
-fn seen(bases: Vec<BaseStatus>, records: Vec<Backup>) -> ObservedState {
+fn observed(bases: Vec<BaseStatus>, records: Vec<Backup>) -> ObservedState {
     let member =
         |id: u64, state: &str| Member { id, name: format!("shop-{}", id - 1), state: state.to_owned(), ..Member::default() };
     let members = vec![member(1, "running"), member(2, "streaming"), member(3, "streaming")];
-    let told = BackupStatus {
-        at_ms: ms(2),
+    let report = BackupStatus {
+        at_ms: ms_ago(2),
         archives: true,
-        restorable_ms: Some(ms(4)),
-        window: vec![(ms(9000), ms(4))],
+        restorable_ms: Some(ms_ago(4)),
+        window: vec![(ms_ago(9000), ms_ago(4))],
         bases,
         ..BackupStatus::default()
     };
@@ -47,7 +47,7 @@ fn seen(bases: Vec<BaseStatus>, records: Vec<Backup>) -> ObservedState {
             history: Vec::new(),
             serving: None,
         }),
-        backups: Some(told),
+        backups: Some(report),
         records,
         ..ObservedState::default()
     }
@@ -59,115 +59,114 @@ fn record(name: &str, state: Option<BackupState>) -> Backup {
     backup
 }
 
-/// Each step in a word or two.
-fn words(steps: &[Step]) -> Vec<String> {
-    let word = |step: &Step| match step {
+fn describe(steps: &[Step]) -> Vec<String> {
+    let summary = |step: &Step| match step {
         Step::Apply(object) => format!("apply {}", object.name),
         Step::Note { backup, state } => format!("{backup} is {} {}", state.state, state.id),
         Step::Save { backup, pod, .. } => format!("{pod} makes {backup}"),
         Step::Forget(backup) => format!("forget {backup}"),
         other => format!("{other:?}"),
     };
-    steps.iter().map(word).collect()
+    steps.iter().map(summary).collect()
 }
 
 #[test]
-fn every_copy_in_the_store_has_an_object_and_every_object_a_copy() {
+fn backup_objects_mirror_the_base_backups_in_the_repository() {
     let gone = record("shop-a", Some(BackupState { id: "A".to_owned(), ..BackupState::default() }));
-    let steps = steps(&database(), &seen(vec![base("B", 100)], vec![gone.clone()]), now());
-    assert_eq!(words(&steps), ["forget shop-a", "apply shop-b", "shop-b is Ready B"]);
+    let steps = steps(&database(), &observed(vec![base("B", 100)], vec![gone.clone()]), now());
+    assert_eq!(describe(&steps), ["forget shop-a", "apply shop-b", "shop-b is Ready B"]);
     let Step::Note { state, .. } = &steps[2] else { panic!("{steps:?}") };
-    let there = record("shop-b", Some(state.clone()));
-    assert_eq!(super::steps(&database(), &seen(vec![base("B", 100)], vec![there]), now()), []);
-    // A store that was not read yet lists nothing.
-    assert_eq!(super::steps(&database(), &seen(vec![], vec![gone]), now()), []);
+    let existing = record("shop-b", Some(state.clone()));
+    assert_eq!(super::steps(&database(), &observed(vec![base("B", 100)], vec![existing]), now()), []);
+    // A repository that was not read yet lists nothing.
+    assert_eq!(super::steps(&database(), &observed(vec![], vec![gone]), now()), []);
     let replaced = BaseStatus { founding: "4f0c".to_owned(), ..base("C", 200) };
-    assert_eq!(super::steps(&database(), &seen(vec![replaced.clone()], vec![]), now()), []);
+    assert_eq!(super::steps(&database(), &observed(vec![replaced.clone()], vec![]), now()), []);
     let before = record("shop-c", Some(state_of(&base("C", 200))));
-    let stays = super::steps(&database(), &seen(vec![replaced, base("B", 100)], vec![before]), now());
-    assert_eq!(words(&stays), ["shop-c is Ready C", "apply shop-b", "shop-b is Ready B"]);
-    assert!(matches!(&stays[0], Step::Note { state, .. } if state.founding == "4f0c"), "{stays:?}");
+    let kept = super::steps(&database(), &observed(vec![replaced, base("B", 100)], vec![before]), now());
+    assert_eq!(describe(&kept), ["shop-c is Ready C", "apply shop-b", "shop-b is Ready B"]);
+    assert!(matches!(&kept[0], Step::Note { state, .. } if state.founding == "4f0c"), "{kept:?}");
 }
 
 #[test]
-fn who_asks_for_a_backup_gets_the_next_one_that_is_made() {
-    let asked = record("before-the-upgrade", None);
-    assert_eq!(words(&steps(&database(), &seen(vec![], vec![asked]), now())), ["shop-2 makes before-the-upgrade"]);
-    let making = BackupState { state: "Making".to_owned(), asked: "2026-01-01T11:59:00Z".to_owned(), ..BackupState::default() };
-    let making = record("before-the-upgrade", Some(making));
+fn requested_backup_is_matched_to_the_next_base_backup() {
+    let request = record("before-the-upgrade", None);
+    assert_eq!(describe(&steps(&database(), &observed(vec![], vec![request]), now())), ["shop-2 makes before-the-upgrade"]);
+    let running = BackupState { state: "Making".to_owned(), asked: "2026-01-01T11:59:00Z".to_owned(), ..BackupState::default() };
+    let running = record("before-the-upgrade", Some(running));
     let old = record("shop-a", Some(state_of(&base("A", 7200))));
-    let waits = steps(&database(), &seen(vec![base("A", 7200)], vec![making.clone(), old.clone()]), now());
-    assert_eq!(waits, [], "the one that was there is not meant");
-    let earlier = steps(&database(), &seen(vec![base("C", 64)], vec![making.clone()]), now());
-    assert_eq!(words(&earlier), ["apply shop-c", "shop-c is Ready C"], "it ended just before the request, and is listed late");
-    let made = steps(&database(), &seen(vec![base("A", 7200), base("B", 10)], vec![making, old]), now());
-    assert_eq!(words(&made), ["before-the-upgrade is Ready B"]);
+    let pending = steps(&database(), &observed(vec![base("A", 7200)], vec![running.clone(), old.clone()]), now());
+    assert_eq!(pending, [], "the one that was there is not meant");
+    let earlier = steps(&database(), &observed(vec![base("C", 64)], vec![running.clone()]), now());
+    assert_eq!(describe(&earlier), ["apply shop-c", "shop-c is Ready C"], "it ended just before the request, and is listed late");
+    let done = steps(&database(), &observed(vec![base("A", 7200), base("B", 10)], vec![running, old]), now());
+    assert_eq!(describe(&done), ["before-the-upgrade is Ready B"]);
     let mut without = database();
     without.spec.backup = None;
-    let refused = steps(&without, &ObservedState { backups: None, ..seen(vec![], vec![record("b", None)]) }, now());
+    let refused = steps(&without, &ObservedState { backups: None, ..observed(vec![], vec![record("b", None)]) }, now());
     assert!(matches!(&refused[..], [Step::Note { state, .. }] if state.says.contains("has no backup repository")), "{refused:?}");
 }
 
 #[test]
-fn two_wishes_are_two_backups_and_one_that_failed_is_made_again() {
+fn two_requests_run_two_backups_and_a_failed_one_is_retried() {
     let (first, second) = (record("a", None), record("b", None));
-    let both = steps(&database(), &seen(vec![], vec![first, second]), now());
-    assert_eq!(words(&both), ["shop-2 makes a", "b is Waiting "]);
-    let since = |asked: &str| BackupState {
+    let both = steps(&database(), &observed(vec![], vec![first, second]), now());
+    assert_eq!(describe(&both), ["shop-2 makes a", "b is Waiting "]);
+    let since = |time: &str| BackupState {
         state: "Making".to_owned(),
-        asked: asked.to_owned(),
+        asked: time.to_owned(),
         by: "shop-2".to_owned(),
         ..BackupState::default()
     };
     let failed = record("a", Some(since("2026-01-01T11:50:00Z")));
-    let mut seen = seen(vec![], vec![failed]);
-    seen.maker = Some(BackupStatus { doing: "a backup is made here".to_owned(), ..BackupStatus::default() });
-    assert_eq!(words(&steps(&database(), &seen, now())), ["a is Making "], "it takes its time");
-    seen.maker = Some(BackupStatus { trouble: "the disk is full".to_owned(), ..BackupStatus::default() });
-    let again = steps(&database(), &seen, now());
+    let mut observed = observed(vec![], vec![failed]);
+    observed.maker = Some(BackupStatus { doing: "a backup is made here".to_owned(), ..BackupStatus::default() });
+    assert_eq!(describe(&steps(&database(), &observed, now())), ["a is Making "], "it takes its time");
+    observed.maker = Some(BackupStatus { trouble: "the disk is full".to_owned(), ..BackupStatus::default() });
+    let retry = steps(&database(), &observed, now());
     assert!(
-        matches!(&again[..], [Step::Note { state, .. }] if state.state == "Waiting" && state.says == "the disk is full" && state.asked.is_empty())
+        matches!(&retry[..], [Step::Note { state, .. }] if state.state == "Waiting" && state.says == "the disk is full" && state.asked.is_empty())
     );
 }
 
 #[test]
-fn no_backup_is_made_of_a_member_whose_rows_are_known_to_be_wrong() {
-    let mut view = seen(vec![], vec![]).view.unwrap();
-    for (wrong, other) in [(2, "shop-1"), (1, "shop-0")] {
-        view.members[wrong].why_not = "public.orders differs from the primary's".to_owned();
-        assert_eq!(maker(&view), Some(other));
+fn backup_avoids_a_replica_with_row_differences() {
+    let mut view = observed(vec![], vec![]).view.unwrap();
+    for (diverged, expected) in [(2, "shop-1"), (1, "shop-0")] {
+        view.members[diverged].why_not = "public.orders differs from the primary's".to_owned();
+        assert_eq!(backup_pod(&view), Some(expected));
     }
 }
 
 #[test]
-fn a_database_is_recoverable_as_long_as_its_log_is_stored() {
+fn database_is_recoverable_only_while_archiving_works() {
     type Change = fn(&mut BackupStatus);
     let table: [(Change, &str); 5] = [
         (|_| {}, ""),
-        (|told| told.at_ms = ms(600), "Silent"),
-        (|told| told.trouble = "the store refuses the key".to_owned(), "BackupsFail"),
-        (|told| told.restorable_ms = None, "FirstBackupRuns"),
-        (|told| told.restorable_ms = Some(ms(3600)), "Behind"),
+        (|report| report.at_ms = ms_ago(600), "Silent"),
+        (|report| report.trouble = "the store refuses the key".to_owned(), "BackupsFail"),
+        (|report| report.restorable_ms = None, "FirstBackupRuns"),
+        (|report| report.restorable_ms = Some(ms_ago(3600)), "Behind"),
     ];
     for (change, reason) in table {
-        let mut seen = seen(vec![], vec![]);
-        change(seen.backups.as_mut().unwrap());
-        let found = recoverable(&database(), &seen, now());
-        assert_eq!(found.err().map_or("", |(reason, _)| reason), reason);
+        let mut observed = observed(vec![], vec![]);
+        change(observed.backups.as_mut().unwrap());
+        let finding = recoverable(&database(), &observed, now());
+        assert_eq!(finding.err().map_or("", |(reason, _)| reason), reason);
     }
 }
 
 #[test]
-fn the_newest_instant_is_written_down_once_a_minute() {
+fn latest_restorable_time_is_refreshed_once_a_minute() {
     let mut database = database();
-    let first = span(&database, &seen(vec![], vec![])).unwrap();
+    let first = recovery_window(&database, &observed(vec![], vec![])).unwrap();
     assert_eq!(first.latest, "2026-01-01T11:59:56Z");
     database.status = Some(crate::database::kind::DatabaseStatus { recovery: Some(first.clone()), ..Default::default() });
     let later = |seconds: u64| {
-        let mut seen = seen(vec![], vec![]);
-        let told = seen.backups.as_mut().unwrap();
-        told.restorable_ms = Some(ms(4) + seconds * 1000);
-        span(&database, &seen).unwrap()
+        let mut observed = observed(vec![], vec![]);
+        let report = observed.backups.as_mut().unwrap();
+        report.restorable_ms = Some(ms_ago(4) + seconds * 1000);
+        recovery_window(&database, &observed).unwrap()
     };
     assert_eq!(later(20), first);
     assert_eq!(later(60).latest, "2026-01-01T12:00:56Z");

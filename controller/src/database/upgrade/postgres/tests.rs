@@ -3,59 +3,59 @@ use serde_json::json;
 
 use super::*;
 use crate::cluster::objects::Kind;
-use crate::database::observed::Set;
-use crate::database::plan::tests::{database, healthy, made_of, reason};
+use crate::database::observed::ObservedSet;
+use crate::database::plan::tests::{database, healthy, reason, spec_hash};
 use crate::database::plan::{Plan, plan};
-use crate::database::restore::Told;
+use crate::database::restore::RestoreReport;
 
 const NOW: &str = "2026-01-01T00:00:00Z";
-const OLD: &str = "docker.io/library/postgres:17";
+const OLD_IMAGE: &str = "docker.io/library/postgres:17";
 
-/// A database with backups, of PostgreSQL 17, for which 18 is wanted.
-fn old() -> (Database, ObservedState) {
+/// A PostgreSQL 17 database with backups, whose spec asks for 18.
+fn before_upgrade() -> (Database, ObservedState) {
     let mut database = database(json!({ "engine": "postgres", "version": "18", "backup": { "store": "s3://b/p" } }));
     database.metadata.uid = Some("u".to_owned());
-    let mut seen = healthy(&database);
-    seen.set.as_mut().unwrap().image = OLD.to_owned();
-    seen.view.as_mut().unwrap().members.iter_mut().for_each(|member| member.version = "17.6 (Debian 17.6-1)".to_owned());
-    seen.set.as_mut().unwrap().made_of = made_of(&database, &seen);
-    (database, seen)
+    let mut observed = healthy(&database);
+    observed.set.as_mut().unwrap().image = OLD_IMAGE.to_owned();
+    observed.view.as_mut().unwrap().members.iter_mut().for_each(|member| member.version = "17.6 (Debian 17.6-1)".to_owned());
+    observed.set.as_mut().unwrap().made_of = spec_hash(&database, &observed);
+    (database, observed)
 }
 
-/// One look, after which the objects are as it wanted them, and the status is told; with what the last pod's member was asked for.
-fn look(database: &mut Database, seen: &mut ObservedState) -> (Plan, Vec<UpgradeStep>) {
-    let (plan, mut asked) = (plan(database, seen, NOW), Vec::new());
+/// Plans once, and applies the StatefulSet and the status. Also returns the requests to the last pod's member.
+fn reconcile(database: &mut Database, observed: &mut ObservedState) -> (Plan, Vec<UpgradeStep>) {
+    let (plan, mut sent) = (plan(database, observed, NOW), Vec::new());
     for step in &plan.steps {
         match step {
             Step::Apply(object) if object.kind == Kind::StatefulSet => {
                 let set: StatefulSet = serde_json::from_value(object.body.clone()).unwrap();
-                seen.set = Some(Set::of(&set));
+                observed.set = Some(ObservedSet::of(&set));
             }
             Step::Upgrade { pod, step } => {
                 assert_eq!(pod, "shop-2");
-                asked.push(*step);
+                sent.push(*step);
             }
             _ => {}
         }
     }
     database.status = Some(plan.status.clone());
-    (plan, asked)
+    (plan, sent)
 }
 
-fn say(database: &mut Database, word: &str) {
-    database.metadata.annotations = Some([(UPGRADE.to_owned(), word.to_owned())].into());
+fn confirm(database: &mut Database, value: &str) {
+    database.metadata.annotations = Some([(UPGRADE.to_owned(), value.to_owned())].into());
 }
 
-/// The last pod's member says so of what it was asked for, and that a rehearsal took 40 s.
-fn tells(seen: &mut ObservedState, status: RestoreStatus) {
+/// Makes the last pod's member report `status` and a rehearsal of 40 s.
+fn report(observed: &mut ObservedState, status: RestoreStatus) {
     let rehearsal = Some(Rehearsal { from: 17, to: 18, seconds: 40, ..Rehearsal::default() });
     let status = Some(RestoreStatus { rehearsal, wish: "what it was asked for".to_owned(), ..status });
-    seen.restores = [("shop-2".to_owned(), Told { status, kept: false })].into();
+    observed.restores = [("shop-2".to_owned(), RestoreReport { status, kept: false })].into();
 }
 
-/// The last pod's member serves data of `version`, and the others have none of them.
-fn serves_alone(seen: &mut ObservedState, version: &str) {
-    let view = seen.view.as_mut().unwrap();
+/// Makes the last pod the primary, with data of `version` that the others lack.
+fn make_sole_primary(observed: &mut ObservedState, version: &str) {
+    let view = observed.view.as_mut().unwrap();
     (view.primary, view.kept_by) = (Some(3), Some(3));
     for member in &mut view.members {
         member.state = if member.id == 3 { "running" } else { "starting" }.to_owned();
@@ -63,135 +63,139 @@ fn serves_alone(seen: &mut ObservedState, version: &str) {
     version.clone_into(&mut view.members[2].version);
 }
 
-fn all_copy(seen: &mut ObservedState) {
-    seen.view.as_mut().unwrap().members[..2].iter_mut().for_each(|member| member.state = "streaming".to_owned());
+fn sync_replicas(observed: &mut ObservedState) {
+    observed.view.as_mut().unwrap().members[..2].iter_mut().for_each(|member| member.state = "streaming".to_owned());
 }
 
-/// Tag of the image, the first pod that gets it, and whether the old programs come along.
-fn servers(seen: &ObservedState) -> (&str, i32, bool) {
-    let set = seen.set.as_ref().unwrap();
-    (&set.version, set.partition, set.older.as_deref() == Some(OLD))
+/// The image tag, the rollout partition, and whether the pods have the old binaries.
+fn rollout(observed: &ObservedState) -> (&str, i32, bool) {
+    let set = observed.set.as_ref().unwrap();
+    (&set.version, set.partition, set.older.as_deref() == Some(OLD_IMAGE))
 }
 
-/// The last pod has both, and a rehearsal has told how long it takes.
+/// The last pod has the binaries of both versions and has finished a rehearsal.
 fn rehearsed() -> (Database, ObservedState) {
-    let (mut database, mut seen) = old();
-    look(&mut database, &mut seen);
-    seen.renewed = [2].into();
-    tells(&mut seen, RestoreStatus { over: true, ..RestoreStatus::default() });
-    (database, seen)
+    let (mut database, mut observed) = before_upgrade();
+    reconcile(&mut database, &mut observed);
+    observed.renewed = [2].into();
+    report(&mut observed, RestoreStatus { over: true, ..RestoreStatus::default() });
+    (database, observed)
 }
 
 #[test]
-fn the_last_pod_rehearses_and_a_person_has_the_data_upgraded_once() {
-    let (mut database, mut seen) = old();
-    look(&mut database, &mut seen);
-    assert_eq!(servers(&seen), ("18", 2, true));
-    seen.renewed.clear();
-    assert_eq!(reason(&look(&mut database, &mut seen).0, "Settled"), "False RollingOut");
-    seen.renewed = [2].into();
-    assert!(look(&mut database, &mut seen).1.is_empty(), "it does not tell whether it was asked before");
-    seen.restores = [("shop-2".to_owned(), Told { status: Some(Told::never()), kept: false })].into();
-    assert_eq!(look(&mut database, &mut seen).1, [UpgradeStep::Rehearse]);
-    tells(&mut seen, RestoreStatus { over: true, ..RestoreStatus::default() });
-    let (waits, asked) = look(&mut database, &mut seen);
-    assert_eq!((reason(&waits, "Settled").as_str(), asked), ("False WaitsForWord", vec![]));
-    assert!(waits.status.says.contains("about 40 s") && waits.status.says.contains("upgrade=18 "), "{}", waits.status.says);
-    say(&mut database, "18");
-    assert_eq!(look(&mut database, &mut seen).1, [UpgradeStep::Begin]);
-    assert!(look(&mut database, &mut seen).1.is_empty(), "asked for once");
+fn last_pod_rehearses_and_a_confirmation_starts_the_upgrade_once() {
+    let (mut database, mut observed) = before_upgrade();
+    reconcile(&mut database, &mut observed);
+    assert_eq!(rollout(&observed), ("18", 2, true));
+    observed.renewed.clear();
+    assert_eq!(reason(&reconcile(&mut database, &mut observed).0, "Settled"), "False RollingOut");
+    observed.renewed = [2].into();
+    assert!(reconcile(&mut database, &mut observed).1.is_empty(), "it does not tell whether it was asked before");
+    observed.restores =
+        [("shop-2".to_owned(), RestoreReport { status: Some(RestoreReport::never_requested()), kept: false })].into();
+    assert_eq!(reconcile(&mut database, &mut observed).1, [UpgradeStep::Rehearse]);
+    report(&mut observed, RestoreStatus { over: true, ..RestoreStatus::default() });
+    let (waiting, sent) = reconcile(&mut database, &mut observed);
+    assert_eq!((reason(&waiting, "Settled").as_str(), sent), ("False WaitsForWord", vec![]));
+    assert!(waiting.status.says.contains("about 40 s") && waiting.status.says.contains("upgrade=18 "), "{}", waiting.status.says);
+    confirm(&mut database, "18");
+    assert_eq!(reconcile(&mut database, &mut observed).1, [UpgradeStep::Begin]);
+    assert!(reconcile(&mut database, &mut observed).1.is_empty(), "asked for once");
     let (doing, upgrade) = ("the data are upgraded".to_owned(), Some(UpgradeStep::Begin));
-    tells(&mut seen, RestoreStatus { doing, upgrade, ..RestoreStatus::default() });
-    seen.view.as_mut().unwrap().primary = None;
-    assert_eq!(look(&mut database, &mut seen).0.status.says, "shop-2: the data are upgraded");
-    assert_eq!(servers(&seen), ("18", 2, true), "the others keep what they have");
+    report(&mut observed, RestoreStatus { doing, upgrade, ..RestoreStatus::default() });
+    observed.view.as_mut().unwrap().primary = None;
+    assert_eq!(reconcile(&mut database, &mut observed).0.status.says, "shop-2: the data are upgraded");
+    assert_eq!(rollout(&observed), ("18", 2, true), "the others keep what they have");
     database.spec.version = Some("17".to_owned());
-    assert!(look(&mut database, &mut seen).0.status.says.contains("regent.dev/restore=undo"));
-    assert_eq!(servers(&seen), ("18", 2, true), "nobody replaces the pod that has the new data");
+    assert!(reconcile(&mut database, &mut observed).0.status.says.contains("regent.dev/restore=undo"));
+    assert_eq!(rollout(&observed), ("18", 2, true), "nobody replaces the pod that has the new data");
     database.spec.version = Some("18".to_owned());
-    tells(&mut seen, RestoreStatus { error: "no room".to_owned(), over: true, upgrade, ..RestoreStatus::default() });
-    seen.view.as_mut().unwrap().primary = Some(1);
-    let (failed, asked) = look(&mut database, &mut seen);
-    assert!(asked.is_empty() && failed.status.says.contains("no room. "), "{}", failed.status.says);
+    report(&mut observed, RestoreStatus { error: "no room".to_owned(), over: true, upgrade, ..RestoreStatus::default() });
+    observed.view.as_mut().unwrap().primary = Some(1);
+    let (failed, sent) = reconcile(&mut database, &mut observed);
+    assert!(sent.is_empty() && failed.status.says.contains("no room. "), "{}", failed.status.says);
     assert!(failed.status.says.contains("upgrade=18/2 "), "{}", failed.status.says);
 }
 
 #[test]
-fn a_rehearsal_that_ends_without_a_word_of_its_own_is_told_and_repeated_each_day() {
-    let (mut database, mut seen) = old();
-    look(&mut database, &mut seen);
-    seen.renewed = [2].into();
-    let ends = |ended_ms: u64| {
+fn killed_rehearsal_is_reported_and_retried_daily() {
+    let (mut database, mut observed) = before_upgrade();
+    reconcile(&mut database, &mut observed);
+    observed.renewed = [2].into();
+    let killed_at = |ended_ms: u64| {
         let (upgrade, error) = (Some(UpgradeStep::Rehearse), "it was killed".to_owned());
         let status = RestoreStatus { upgrade, error, ended_ms, over: true, ..RestoreStatus::default() };
-        [("shop-2".to_owned(), Told { status: Some(status), kept: false })].into()
+        [("shop-2".to_owned(), RestoreReport { status: Some(status), kept: false })].into()
     };
-    seen.restores = ends(ms(NOW) - 1);
-    assert_eq!(look(&mut database, &mut seen).1, [UpgradeStep::Rehearse], "that was another version's");
-    seen.restores = ends(ms(NOW));
-    let (waits, asked) = look(&mut database, &mut seen);
-    assert!(asked.is_empty() && waits.status.says.contains("it was killed. "), "{}", waits.status.says);
-    let asks = |now: &str| plan(&database, &seen, now).steps.iter().any(|step| matches!(step, Step::Upgrade { .. }));
-    assert!(!asks("2026-01-01T23:59:59Z") && asks("2026-01-02T00:00:00Z"));
+    observed.restores = killed_at(unix_ms(NOW) - 1);
+    assert_eq!(reconcile(&mut database, &mut observed).1, [UpgradeStep::Rehearse], "that was another version's");
+    observed.restores = killed_at(unix_ms(NOW));
+    let (waiting, sent) = reconcile(&mut database, &mut observed);
+    assert!(sent.is_empty() && waiting.status.says.contains("it was killed. "), "{}", waiting.status.says);
+    let retries = |now: &str| plan(&database, &observed, now).steps.iter().any(|step| matches!(step, Step::Upgrade { .. }));
+    assert!(!retries("2026-01-01T23:59:59Z") && retries("2026-01-02T00:00:00Z"));
 }
 
 #[test]
-fn the_others_follow_and_the_old_programs_go_with_the_old_data() {
-    let (mut database, mut seen) = rehearsed();
-    serves_alone(&mut seen, "18.1");
-    tells(&mut seen, RestoreStatus { over: true, kept: true, ..RestoreStatus::default() });
-    let (upgraded, _) = look(&mut database, &mut seen);
-    assert_eq!(servers(&seen), ("18", 1, true));
+fn other_pods_follow_and_old_binaries_are_removed_with_the_old_data() {
+    let (mut database, mut observed) = rehearsed();
+    make_sole_primary(&mut observed, "18.1");
+    report(&mut observed, RestoreStatus { over: true, kept: true, ..RestoreStatus::default() });
+    let (upgraded, _) = reconcile(&mut database, &mut observed);
+    assert_eq!(rollout(&observed), ("18", 1, true));
     assert!(upgraded.status.upgrade.unwrap().says.contains("regent.dev/restore=undo"));
-    all_copy(&mut seen);
-    seen.renewed = [0, 1, 2].into();
-    look(&mut database, &mut seen);
-    assert_eq!(servers(&seen), ("18", 0, true));
+    sync_replicas(&mut observed);
+    observed.renewed = [0, 1, 2].into();
+    reconcile(&mut database, &mut observed);
+    assert_eq!(rollout(&observed), ("18", 0, true));
     database.spec.version = Some("19".to_owned());
-    assert!(look(&mut database, &mut seen).0.status.says.contains("regent.dev/restore=done"), "first the one, then the other");
+    assert!(
+        reconcile(&mut database, &mut observed).0.status.says.contains("regent.dev/restore=done"),
+        "first the one, then the other"
+    );
     database.spec.version = Some("18".to_owned());
-    tells(&mut seen, RestoreStatus { over: true, ..RestoreStatus::default() });
-    look(&mut database, &mut seen);
-    assert_eq!(servers(&seen), ("18", 2, false));
-    assert_eq!(look(&mut database, &mut seen).0.status.upgrade, None);
+    report(&mut observed, RestoreStatus { over: true, ..RestoreStatus::default() });
+    reconcile(&mut database, &mut observed);
+    assert_eq!(rollout(&observed), ("18", 2, false));
+    assert_eq!(reconcile(&mut database, &mut observed).0.status.upgrade, None);
 }
 
 #[test]
-fn what_was_taken_back_does_not_begin_again_and_the_old_servers_come_when_others_have_the_data() {
-    let (mut database, mut seen) = rehearsed();
-    say(&mut database, "18");
-    assert_eq!(look(&mut database, &mut seen).1, [UpgradeStep::Begin]);
-    serves_alone(&mut seen, "18.1");
-    look(&mut database, &mut seen);
-    serves_alone(&mut seen, "17.6");
-    all_copy(&mut seen);
-    tells(&mut seen, RestoreStatus { over: true, kept: true, ..RestoreStatus::default() });
-    assert!(look(&mut database, &mut seen).0.status.says.contains("regent.dev/restore=done"));
-    tells(&mut seen, RestoreStatus { over: true, ..RestoreStatus::default() });
-    let (waits, asked) = look(&mut database, &mut seen);
-    assert_eq!((reason(&waits, "Settled").as_str(), asked), ("False WaitsForWord", vec![]));
-    serves_alone(&mut seen, "17.6");
+fn undone_upgrade_does_not_restart_and_image_rollback_waits_for_replicas() {
+    let (mut database, mut observed) = rehearsed();
+    confirm(&mut database, "18");
+    assert_eq!(reconcile(&mut database, &mut observed).1, [UpgradeStep::Begin]);
+    make_sole_primary(&mut observed, "18.1");
+    reconcile(&mut database, &mut observed);
+    make_sole_primary(&mut observed, "17.6");
+    sync_replicas(&mut observed);
+    report(&mut observed, RestoreStatus { over: true, kept: true, ..RestoreStatus::default() });
+    assert!(reconcile(&mut database, &mut observed).0.status.says.contains("regent.dev/restore=done"));
+    report(&mut observed, RestoreStatus { over: true, ..RestoreStatus::default() });
+    let (waiting, sent) = reconcile(&mut database, &mut observed);
+    assert_eq!((reason(&waiting, "Settled").as_str(), sent), ("False WaitsForWord", vec![]));
+    make_sole_primary(&mut observed, "17.6");
     database.spec.version = Some("17".to_owned());
-    assert_eq!(reason(&look(&mut database, &mut seen).0, "Settled"), "False UpgradeWaits");
-    assert_eq!(servers(&seen), ("18", 2, true));
-    all_copy(&mut seen);
-    look(&mut database, &mut seen);
-    assert_eq!(servers(&seen), ("17", 2, false));
+    assert_eq!(reason(&reconcile(&mut database, &mut observed).0, "Settled"), "False UpgradeWaits");
+    assert_eq!(rollout(&observed), ("18", 2, true));
+    sync_replicas(&mut observed);
+    reconcile(&mut database, &mut observed);
+    assert_eq!(rollout(&observed), ("17", 2, false));
 }
 
 #[test]
-fn nothing_begins_without_backups_or_a_primary_or_by_an_old_word() {
-    let (mut database, seen) = old();
-    let mut down = ObservedState { view: None, ..seen.clone() };
-    assert_eq!(reason(&look(&mut database, &mut down).0, "Settled"), "False UpgradeWaits");
-    assert_eq!(servers(&down), ("17", 0, false));
+fn upgrade_needs_backups_a_primary_and_a_fresh_confirmation() {
+    let (mut database, observed) = before_upgrade();
+    let mut down = ObservedState { view: None, ..observed.clone() };
+    assert_eq!(reason(&reconcile(&mut database, &mut down).0, "Settled"), "False UpgradeWaits");
+    assert_eq!(rollout(&down), ("17", 0, false));
     database.spec.backup.as_mut().unwrap().store = "none".to_owned();
-    assert_eq!(reason(&plan(&database, &seen, NOW), "Settled"), "False MajorVersion");
-    let (mut database, mut seen) = old();
-    say(&mut database, "18");
-    look(&mut database, &mut seen);
-    seen.renewed = [2].into();
-    tells(&mut seen, RestoreStatus { over: true, ..RestoreStatus::default() });
-    let (waits, asked) = look(&mut database, &mut seen);
-    assert!(asked.is_empty() && waits.status.says.contains("upgrade=18/2 "), "{}", waits.status.says);
+    assert_eq!(reason(&plan(&database, &observed, NOW), "Settled"), "False MajorVersion");
+    let (mut database, mut observed) = before_upgrade();
+    confirm(&mut database, "18");
+    reconcile(&mut database, &mut observed);
+    observed.renewed = [2].into();
+    report(&mut observed, RestoreStatus { over: true, ..RestoreStatus::default() });
+    let (waiting, sent) = reconcile(&mut database, &mut observed);
+    assert!(sent.is_empty() && waiting.status.says.contains("upgrade=18/2 "), "{}", waiting.status.says);
 }

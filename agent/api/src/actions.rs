@@ -1,0 +1,114 @@
+//! Parses the JSON of a request into an [`Action`].
+
+use regent_core::MemberId;
+use regent_core::backup::RestoreOptions;
+use regent_core::requests::{ChangePrimary, HandOver, Recover, Reinitialize, Restore, TakeBack, Verify};
+use regent_core::view::ClusterView;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::backend::{ActError, Action, Backend};
+use crate::patroni::find_member;
+use crate::query::{Query, flag};
+
+/// The body of an action without other parameters.
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DryRun {
+    #[serde(default)]
+    dry_run: bool,
+}
+
+/// The action that `POST path` asks for; `None` when there is no such path.
+pub(crate) fn action(path: &str, body: Value, backend: &dyn Backend, query: &Query) -> Result<Option<Action>, ActError> {
+    // In the query, because older agents reject unknown fields in the body.
+    let (dry_run, take_over) = (flag(query, "dry_run"), flag(query, "take_over"));
+    Ok(Some(match path {
+        "/switchover" => {
+            let change: ChangePrimary = parse_body(body)?;
+            if change.allow_data_loss {
+                return Err(ActError::Invalid("a switchover never loses data: use /failover for allow_data_loss".to_owned()));
+            }
+            let to = target(&change, &backend.cluster())?;
+            Action::Switchover { to, force: change.force, take_over, dry_run: dry_run || change.dry_run }
+        }
+        "/failover" => {
+            let change: ChangePrimary = parse_body(body)?;
+            let to = target(&change, &backend.cluster())?;
+            let (allow_data_loss, dry_run) = (change.allow_data_loss, dry_run || change.dry_run);
+            Action::Failover { to, allow_data_loss, take_over, dry_run }
+        }
+        "/hand-over" => {
+            let HandOver { to, dry_run: body_dry_run } = parse_body(body)?;
+            Action::HandOver { to, dry_run: dry_run || body_dry_run }
+        }
+        "/take-back" => Action::TakeBack { epoch: parse_body::<TakeBack>(body)?.epoch },
+        "/pause" => Action::Pause(true),
+        "/resume" => Action::Pause(false),
+        "/stop" | "/start" => {
+            Action::SetStopped { stopped: path == "/stop", dry_run: parse_body::<DryRun>(body)?.dry_run || dry_run }
+        }
+        "/reinitialize" => {
+            let request: Reinitialize = parse_body(body)?;
+            let member = match &request.member {
+                Some(name) => member_id(&backend.cluster(), name)?,
+                None => backend.member().id,
+            };
+            Action::Reinit { member, force: request.force }
+        }
+        "/verify" => {
+            let request: Verify = parse_body(body)?;
+            let member = request.member.map(|name| member_id(&backend.cluster(), &name)).transpose()?;
+            Action::Verify { member }
+        }
+        "/backups" => Action::Backup,
+        "/passwords" => Action::Renew(parse_body(body)?),
+        "/cut" => Action::Cut(parse_body(body)?),
+        "/restore" => {
+            let Restore { to, founding, backup, hold_events, dry_run: body_dry_run } = parse_body(body)?;
+            let mut options = RestoreOptions::default();
+            (options.backup, options.hold_events) = (backup, hold_events);
+            Action::Restore { wish: to, founding, options, dry_run: dry_run || body_dry_run }
+        }
+        "/recover" => {
+            let Recover { member, lost, dry_run: body_dry_run } = parse_body(body)?;
+            let cluster = backend.cluster();
+            let lost = lost.iter().map(|name| member_id(&cluster, name)).collect::<Result<_, _>>()?;
+            Action::Recover { member: member_id(&cluster, &member)?, lost, dry_run: dry_run || body_dry_run }
+        }
+        _ => return Ok(None),
+    }))
+}
+
+/// Rejects a dry run of an action that has none, so that it is not executed for real.
+pub(crate) fn no_dry_run(path: &str) -> ActError {
+    ActError::Invalid(format!("there is no dry run of {path}: nothing was done"))
+}
+
+/// The removal that `DELETE /members/<name or id>` asks for.
+pub(crate) fn removal(name: &str, backend: &dyn Backend, force: bool, dry_run: bool) -> Result<Action, ActError> {
+    Ok(Action::Remove { member: member_id(&backend.cluster(), name)?, force, dry_run })
+}
+
+pub(crate) fn parse_body<T: DeserializeOwned>(body: Value) -> Result<T, ActError> {
+    serde_json::from_value(body).map_err(|error| ActError::Invalid(error.to_string()))
+}
+
+fn member_id(cluster: &ClusterView, name: &str) -> Result<MemberId, ActError> {
+    find_member(cluster, name).ok_or_else(|| {
+        let names: Vec<_> = cluster.members.iter().map(|member| member.name.as_str()).collect();
+        ActError::Invalid(format!("there is no member '{name}': the members are {}", names.join(", ")))
+    })
+}
+
+fn target(change: &ChangePrimary, cluster: &ClusterView) -> Result<Option<MemberId>, ActError> {
+    if change.scheduled_at.is_some() {
+        return Err(ActError::Invalid("scheduled_at is not supported: send the request when it should run".to_owned()));
+    }
+    if let Some(leader) = &change.leader
+        && Some(member_id(cluster, leader)?) != cluster.primary
+    {
+        return Err(ActError::Conflict(format!("'{leader}' is not the primary: check the cluster status")));
+    }
+    change.to.as_deref().map(|name| member_id(cluster, name)).transpose()
+}

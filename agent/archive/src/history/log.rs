@@ -1,0 +1,88 @@
+//! Downloads archived WAL or binlog into files of the server's own format.
+
+use std::path::{Path, PathBuf};
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use regent_core::position::Position;
+
+use super::envelope::Envelope;
+use super::writers::Writers;
+use super::{BackupHistory, PARALLEL_DOWNLOADS, Progress, ProgressFn, blocking, prepare_dir};
+use crate::catalogue::Plan;
+use crate::error::Error;
+use crate::layout::{Piece, name};
+use crate::log_files::{LogAssembler, base_segment};
+use crate::seal;
+
+/// Restored WAL or binlog files, to be replayed in order.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Log {
+    /// In write order. Binlogs are `<dest>/<epoch>/<name>`, truncated at the recovery target and without discarded transactions.
+    /// WAL segments and timeline histories are `<dest>/<name>`, zeroed after the last included commit.
+    pub files: Vec<PathBuf>,
+    /// The position after all files are replayed on the plan's base backup.
+    pub reaches: Position,
+    /// MariaDB: no commit times were recorded around the target time, so the binlog's own timestamps decided.
+    pub is_coarse: bool,
+}
+
+impl BackupHistory {
+    /// Downloads the log files of a plan into `dest`, which is created.
+    ///
+    /// # Errors
+    ///
+    /// The target is not empty or too small, pieces are missing or damaged, the key is wrong.
+    pub async fn fetch_log(&self, plan: &Plan, dest: &Path, progress: ProgressFn<'_>) -> Result<Log, Error> {
+        self.fetch_pieces(plan, &plan.pieces, Vec::new(), dest, progress).await
+    }
+
+    /// Like [`BackupHistory::fetch_log`], but it downloads nothing that the restored base backup in `data` already has.
+    pub async fn fetch_log_after(&self, data: &Path, plan: &Plan, dest: &Path, progress: ProgressFn<'_>) -> Result<Log, Error> {
+        let (data, first) = (data.to_owned(), Plan { pieces: Vec::from_iter(plan.needed().first().cloned()), ..plan.clone() });
+        match blocking(move || Ok(base_segment::prefix(&first, &data))).await? {
+            Some(prefix) => self.fetch_pieces(plan, plan.needed(), prefix, dest, progress).await,
+            None => self.fetch_log(plan, dest, progress).await,
+        }
+    }
+
+    /// Returns the piece with the header of its binlog file and its bytes.
+    async fn fetch_piece(&self, piece: &Piece) -> Result<(Piece, Vec<u8>, Vec<u8>), Error> {
+        if piece.is_idle() {
+            return Ok((piece.clone(), Vec::new(), Vec::new()));
+        }
+        let (repo, name) = (self.repo.with_long_retry(), name::piece(piece.reign, piece.number));
+        let object = repo.get(&name).await?;
+        blocking(move || {
+            let (piece, envelope, sealed) = Envelope::split(&name, &object)?;
+            let file_header = hex::decode(envelope.file_header).map_err(|reason| Error::damaged(&name, reason))?;
+            Ok((piece, file_header, seal::open(sealed, repo.key()).map_err(|reason| Error::damaged(&name, reason))?))
+        })
+        .await
+    }
+
+    /// `prefix` is the part of the first file before the first piece, if the caller has it.
+    async fn fetch_pieces(
+        &self,
+        plan: &Plan,
+        pieces: &[Piece],
+        prefix: Vec<u8>,
+        dest: &Path,
+        progress: ProgressFn<'_>,
+    ) -> Result<Log, Error> {
+        let total = pieces.iter().flat_map(|piece| &piece.extents).map(|extent| extent.bytes).sum();
+        let target = dest.to_owned();
+        blocking(move || prepare_dir(&target, total)).await?;
+        let mut fetched = stream::iter(pieces).map(|piece| self.fetch_piece(piece)).buffered(PARALLEL_DOWNLOADS);
+        let (mut files, mut done, writers) = (LogAssembler::new(dest, plan.clone()), 0, Writers::default());
+        files.offer_prefix(prefix);
+        while let Some((piece, file_header, bytes)) = fetched.try_next().await? {
+            done += bytes.len() as u64;
+            files.offer_prefix(file_header);
+            let gate = writers.gate();
+            files = blocking(move || gate.run(|| files.add_piece(&piece, &bytes)).map(|()| files)).await?;
+            progress(Progress { done, total });
+        }
+        let gate = writers.gate();
+        blocking(move || gate.run(|| files.finish())).await
+    }
+}

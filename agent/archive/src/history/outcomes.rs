@@ -1,0 +1,123 @@
+//! The latest scrub, and the latest failure of each task. They are in the repository, so the primary sees every member's.
+
+use jiff::Timestamp;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::BackupHistory;
+use crate::damage::Damage;
+use crate::error::Error;
+use crate::layout::name;
+
+const SCRUB: &str = "scrub";
+
+/// Work that a member does on a schedule or by command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Task {
+    /// A base backup.
+    Backup,
+    /// A logical dump.
+    Dump,
+    Scrub,
+}
+
+/// A failed run. It stays until a run of the same task succeeds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Failure {
+    pub task: Task,
+    pub at: Timestamp,
+    pub member: String,
+    pub error: String,
+}
+
+/// What a scrub found, and what restores have found since.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Scrub {
+    /// When it ended. `None` if there was no scrub yet.
+    pub at: Option<Timestamp>,
+    /// The number of data objects that it read.
+    pub objects: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// Of these, the encrypted objects of earlier releases. They have no checksum, and the configured key cannot decrypt them.
+    pub unchecked: u64,
+    /// The objects that cannot be read.
+    pub damage: Vec<Damage>,
+}
+
+impl Task {
+    /// Its name in messages.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Backup => "backup",
+            Self::Dump => "dump",
+            Self::Scrub => "scrub",
+        }
+    }
+
+    fn failure_dir(self) -> String {
+        format!("failed-{}", self.name())
+    }
+}
+
+impl BackupHistory {
+    /// The names of all outcomes. They change whenever an outcome does.
+    pub async fn outcome_names(&self) -> Result<Vec<String>, Error> {
+        Ok(self.repo.list(name::OUTCOMES, None).await?.into_iter().map(|(name, _)| name).collect())
+    }
+
+    /// The tasks whose last run failed.
+    pub async fn failures(&self) -> Result<Vec<Failure>, Error> {
+        let mut failures = Vec::new();
+        for task in [Task::Backup, Task::Dump, Task::Scrub] {
+            failures.extend(self.latest::<Failure>(&task.failure_dir()).await?);
+        }
+        Ok(failures)
+    }
+
+    /// Records how a run ended. `error` is `None` for a success.
+    pub async fn record_run(&self, task: Task, member: &str, error: Option<String>) -> Result<(), Error> {
+        let failure = error.map(|error| Failure { task, at: Timestamp::now(), member: member.to_owned(), error });
+        self.replace(&task.failure_dir(), failure.as_ref()).await
+    }
+
+    /// The recorded damage.
+    pub async fn last_scrub(&self) -> Result<Scrub, Error> {
+        Ok(self.latest(SCRUB).await?.unwrap_or_default())
+    }
+
+    /// Replaces the recorded damage.
+    pub async fn record_scrub(&self, scrub: &Scrub) -> Result<(), Error> {
+        self.replace(SCRUB, Some(scrub)).await
+    }
+
+    async fn latest<T: DeserializeOwned>(&self, kind: &str) -> Result<Option<T>, Error> {
+        let Some(number) = self.outcome_numbers(kind).await?.pop() else { return Ok(None) };
+        // The next run replaces an unreadable outcome, so it is not recorded as damage.
+        self.reopened().find_record(&name::outcome(kind, number)).await
+    }
+
+    async fn replace<T: Serialize + Sync>(&self, kind: &str, outcome: Option<&T>) -> Result<(), Error> {
+        let older = self.outcome_numbers(kind).await?;
+        if let Some(outcome) = outcome {
+            // The new one sorts last even if this machine's clock is behind.
+            let now = Timestamp::now().as_millisecond().unsigned_abs();
+            let number = older.last().map_or(now, |last| now.max(last.saturating_add(1)));
+            self.repo.put_record(&name::outcome(kind, number), outcome).await?;
+        }
+        let deleted = self.repo.delete_all(older.into_iter().map(|number| name::outcome(kind, number)).collect()).await;
+        // Credentials without the right to delete can still record.
+        if outcome.is_some() { Ok(()) } else { deleted }
+    }
+
+    async fn outcome_numbers(&self, kind: &str) -> Result<Vec<u64>, Error> {
+        let names = self.repo.list(&format!("{}/{kind}", name::OUTCOMES), None).await?;
+        Ok(names.iter().filter_map(|(name, _)| name.strip_suffix(".json")?.parse().ok()).collect())
+    }
+}

@@ -1,0 +1,212 @@
+//! An outline gives the same results as the full catalog, with fewer requests.
+
+use std::sync::Arc;
+
+use object_store::memory::InMemory;
+use proptest::prelude::*;
+use proptest::sample::{Index, select};
+use proptest::test_runner::RngSeed;
+use regent_core::EngineKind;
+
+use super::generator::{Step, TestHistory, at, steps};
+use crate::layout::name;
+use crate::retention::Expired;
+use crate::{
+    BackupHistory, HistoryPlan, HistoryRecord, Incarnation, Overview, RecoveryTarget, Repository, RetentionPolicy, StoreSettings,
+    disposal,
+};
+
+async fn history(engine: EngineKind, steps: &[Step]) -> TestHistory {
+    let mut history =
+        TestHistory::new(BackupHistory::open(&Repository::of(Arc::new(InMemory::new()), None), "shop", "1"), engine).await;
+    history.run(steps).await;
+    history
+}
+
+async fn plan(history: &TestHistory, target: &RecoveryTarget) -> HistoryPlan {
+    history.backups.outline().await.unwrap().plan_restore(record(history), target).await.unwrap()
+}
+
+fn record(history: &TestHistory) -> HistoryRecord {
+    HistoryRecord { cluster: "shop".to_owned(), id: "1".to_owned(), engine: history.engine, at: at(0) }
+}
+
+async fn save(history: &TestHistory) {
+    history.backups.outline().await.unwrap().save().await.unwrap();
+}
+
+/// Runs each query on a fresh outline, so that no other query has loaded its blocks. It ends with a saved summary.
+async fn compare(history: &TestHistory, pick: Index) {
+    let (backups, time) = (&history.backups, *pick.get(&history.times));
+    let (full, names) = (backups.catalogue().await.unwrap(), backups.base_names().await.unwrap());
+    for target in
+        [RecoveryTarget::Latest, RecoveryTarget::At(time), RecoveryTarget::Before(pick.get(&history.transactions).clone())]
+    {
+        let (got, expected) = (plan(history, &target).await, HistoryPlan::of(record(history), &full, &target));
+        assert_eq!((got.found, got.twice, got.last), (expected.found, expected.twice, expected.last), "{target:?}");
+    }
+    if let Some(copy) = full.bases().first() {
+        let target = RecoveryTarget::At(time);
+        assert_eq!(backups.plan_from(copy.clone(), &target).await.unwrap(), full.clone().plan_from(copy.clone(), &target));
+    }
+    let mut outline = backups.outline().await.unwrap();
+    outline.load_needed(|catalogue| catalogue.needed_for_disposal(time)).await.unwrap();
+    assert_eq!(disposal::due(&outline.catalogue, &names, time, true), disposal::due(&full, &names, time, true));
+    let periods = RetentionPolicy { days: 0, weeks: 0, months: 0 }.periods(full.bases(), time);
+    let expected = (Overview::from(&full), periods.expired(&full, &names, true));
+    assert_eq!(Incarnation::read(backups.clone(), names).await.unwrap().survey(&periods, true).await.unwrap(), expected);
+}
+
+/// Deletes the oldest indexes like a release that knows no summary, and stops before the pieces of the last one.
+async fn interrupt_expiry(backups: &BackupHistory, pick: Index) {
+    let indexes = backups.repo.list(name::INDEX, None).await.unwrap();
+    let Some((index, _)) = indexes.get(pick.index(indexes.len() + 1) / 2) else { return };
+    let parts: Vec<&str> = index.split(['/', '-']).collect();
+    let log_before = Some((parts[0].parse().unwrap(), parts[1].parse().unwrap()));
+    backups.expire(&Expired { bases: Vec::new(), log_before }).await.unwrap();
+    backups.repo.delete(&format!("{}/{index}", name::INDEX)).await.unwrap();
+}
+
+proptest! {
+    // PROPTEST_CASES=2000 runs more.
+    #![proptest_config(ProptestConfig {
+        cases: 24, failure_persistence: None, rng_seed: RngSeed::Fixed(37), max_shrink_iters: 200, ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn results_match_with_a_missing_current_or_stale_summary(
+        engine in select(&[EngineKind::Mysql, EngineKind::Mariadb, EngineKind::Postgres]),
+        (first, later) in (steps(), steps()),
+        picks: [Index; 6],
+    ) {
+        tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
+            let mut history = history(engine, &first).await;
+            compare(&history, picks[0]).await;
+            history.run(&later).await;
+            for pick in &picks[1..4] {
+                compare(&history, *pick).await;
+            }
+            interrupt_expiry(&history.backups, picks[4]).await;
+            compare(&history, picks[5]).await;
+        });
+    }
+}
+
+#[tokio::test]
+async fn downloads_do_not_grow_with_the_archive_and_unchanged_summary_is_kept() {
+    let mut requests = Vec::new();
+    for pieces in [672, 3 * 672] {
+        let steps = [Step::Base(0), Step::Archive(pieces, 1, 1), Step::Base(-5), Step::Archive(50, 1, 1)];
+        let history = history(EngineKind::Mysql, &steps).await;
+        save(&history).await;
+        let before = history.backups.repo.requests();
+        save(&history).await;
+        assert_eq!(plan(&history, &RecoveryTarget::Latest).await.found.unwrap().0.pieces.len(), 71);
+        let after = history.backups.repo.requests();
+        requests.push((after.get - before.get, after.put - before.put));
+    }
+    assert_eq!(requests[1], (requests[0].0, 0));
+}
+
+#[tokio::test]
+async fn a_damaged_summary_is_ignored_and_replaced() {
+    let history = history(EngineKind::Mysql, &[Step::Base(0), Step::Archive(100, 1, 1)]).await;
+    history.backups.repo.put("summary/0000000007-20260101T000000Z-00000000", "damaged").await.unwrap();
+    assert_eq!(plan(&history, &RecoveryTarget::Latest).await.found.unwrap().0.pieces.len(), 100);
+    save(&history).await;
+    assert!(matches!(history.backups.summary_names().await.unwrap()[..], [(8, _)]));
+}
+
+#[tokio::test]
+async fn a_piece_that_is_deleted_during_planning_fails_the_plan() {
+    let mut history = history(EngineKind::Mysql, &[Step::Base(0), Step::Archive(3, 1, 1)]).await;
+    let second = name::piece(history.epoch(), 2);
+    history.run(&[Step::Failover(2, 0, 0), Step::Archive(1, 1, 1)]).await;
+    let mut outline = history.backups.outline().await.unwrap();
+    history.backups.repo.delete(&second).await.unwrap();
+    assert!(
+        outline.plan_restore(record(&history), &RecoveryTarget::Latest).await.unwrap().found.unwrap_err().why.contains(&second)
+    );
+}
+
+#[tokio::test]
+async fn lost_index_does_not_affect_the_restore_plan() {
+    for first in [1, 41, 97] {
+        let history = history(EngineKind::Mysql, &[Step::Base(0), Step::Archive(100, 1, 1)]).await;
+        save(&history).await;
+        history.backups.repo.delete(&name::index(history.epoch(), first, first + 3)).await.unwrap();
+        assert_eq!(plan(&history, &RecoveryTarget::Latest).await.found.unwrap().0.pieces.len(), 100);
+    }
+}
+
+#[tokio::test]
+async fn damage_in_a_summarized_piece_ends_the_window_just_before_it() {
+    let steps = [Step::Base(0), Step::Archive(100, 1, 1), Step::Base(0), Step::Archive(100, 1, 1)];
+    let history = history(EngineKind::Postgres, &steps).await;
+    save(&history).await;
+    history.backups.assume_damaged(&[crate::Damage::new(&name::piece(history.epoch(), 50), "bit rot")]);
+    let window = history.backups.outline().await.unwrap().overview().window;
+    assert_eq!(Vec::from_iter(window.iter().map(|span| span.to)), [at(9049), at(9200)]);
+}
+
+#[tokio::test]
+async fn retention_keeps_what_a_repair_or_a_fallback_needs() {
+    const DAY: i64 = 86_400;
+    let day = [Step::Base(0), Step::Archive(24, 1, 3600)];
+    let history = history(EngineKind::Postgres, &day.repeat(4)).await;
+    let names = history.backups.base_names().await.unwrap();
+    let expired = async |days, damaged: Option<String>| {
+        let incarnation = Incarnation::read(history.backups.reopened(), names.clone()).await.unwrap();
+        incarnation.place.assume_damaged(&Vec::from_iter(damaged.map(|object| crate::Damage::new(&object, "bit rot"))));
+        incarnation
+            .survey(&RetentionPolicy { days, weeks: 0, months: 0 }.periods(&incarnation.bases, at(9001 + 4 * DAY)), true)
+            .await
+            .unwrap()
+            .1
+    };
+    assert_eq!(expired(1, None).await.bases, names[..3]);
+    assert_eq!(expired(1, Some(name::part(&names[3], 0))).await.bases, names[..2]);
+    history.backups.repo.delete(&name::manifest(&names[0])).await.unwrap();
+    history.backups.repo.put(&name::manifest(&names[0]), "").await.unwrap();
+    assert_eq!(expired(7, None).await, Expired::default());
+}
+
+#[tokio::test]
+async fn clock_jump_ages_no_backup_until_it_leaves_the_window() {
+    const DAY: i64 = 86_400;
+    let mut history = history(EngineKind::Mysql, &[Step::Archive(50, 1, 0), Step::ClockBack(-40 * DAY)]).await;
+    for (days, aged) in [(0, 0), (6, 6), (2, 48)] {
+        history.run(&[Step::Archive(1, 1, 0), Step::Archive(24 * days, 1, 3600)]).await;
+        let clock =
+            history.backups.outline().await.unwrap().retention_clock(&RetentionPolicy::default(), *history.times.last().unwrap());
+        assert_eq!(clock, at(9000 + aged * DAY));
+    }
+}
+
+#[tokio::test]
+async fn disposal_lists_only_the_old_end_and_deletes_in_bulk() {
+    let history = history(EngineKind::Postgres, &[Step::Archive(2100, 1, 1)]).await;
+    let (backups, repo) = (&history.backups, &history.backups.repo);
+    save(&history).await;
+    let before = repo.requests();
+    assert_eq!(repo.numbered_before(&format!("log/{}", history.epoch()), 600).await.unwrap().len(), 599);
+    assert_eq!(repo.requests().list - before.list, 1);
+    // The cutoff is in the log file that starts with piece 43, and that is in the index 41-44.
+    let found = backups.disposable(at(9050), true).await.unwrap();
+    assert_eq!((found.log_objects, found.log_since), (40, Some(at(9041))));
+    backups.dispose(&found).await.unwrap();
+    assert_eq!(repo.requests().delete - before.delete, 10 + 1);
+    backups.dispose(&backups.disposable(at(20_000), false).await.unwrap()).await.unwrap();
+    assert_eq!(repo.list_dirs("").await.unwrap(), [name::EPOCHS]);
+}
+
+#[tokio::test]
+async fn unindexed_pieces_in_a_directory_are_found_beyond_a_hole() {
+    let directory = tempfile::tempdir().unwrap();
+    let settings = StoreSettings { store: format!("file://{}", directory.path().display()), ..StoreSettings::default() };
+    let repo = Repository::open(&settings).unwrap();
+    for number in [4, 5, 200, 400] {
+        repo.put(&format!("log/{number:010}"), "x").await.unwrap();
+    }
+    assert_eq!(repo.numbered_after("log", Some(4)).await.unwrap(), [(5, 1), (200, 1), (400, 1)]);
+}

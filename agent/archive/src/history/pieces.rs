@@ -1,0 +1,101 @@
+//! Archived pieces of WAL or binlog, their headers, and the indexes that list many headers at once.
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::envelope::Envelope;
+use super::{BackupHistory, PARALLEL_READS, blocking};
+use crate::error::Error;
+use crate::layout::{EpochId, Piece, name};
+use crate::seal;
+
+/// The prefix of a piece that usually contains its header.
+const HEADER_PREFIX_LEN: u64 = 16 << 10;
+
+impl BackupHistory {
+    /// The epochs that have a directory in the archive, in order.
+    pub(super) async fn archived_epochs(&self) -> Result<Vec<EpochId>, Error> {
+        let all = self.repo.list_dirs(name::LOG).await?.into_iter().filter_map(|dir| dir.parse().ok());
+        Ok(all.filter(|epoch| self.fork_point.is_none_or(|(last, _)| *epoch <= last)).collect())
+    }
+
+    /// The first piece, last piece and size of each index of an epoch, in order.
+    pub(super) async fn indexes(&self, epoch: EpochId) -> Result<Vec<(u64, u64, u64)>, Error> {
+        let parse = |(name, bytes): &(String, u64)| {
+            let (first, last) = name.split_once('-')?;
+            Some((first.parse().ok()?, last.parse().ok()?, *bytes))
+        };
+        Ok(self.repo.list(&format!("{}/{epoch}", name::INDEX), None).await?.iter().filter_map(parse).collect())
+    }
+
+    /// The headers of an epoch's newest pieces, which are in no index yet.
+    pub(crate) async fn unindexed(&self, epoch: EpochId) -> Result<Vec<Piece>, Error> {
+        let indexed = self.indexes(epoch).await?.last().map(|(_, last, _)| *last);
+        let rest = self.repo.numbered_after(&format!("{}/{epoch}", name::LOG), indexed).await?;
+        self.find_headers(epoch, rest.into_iter().map(|(number, _)| number).collect()).await
+    }
+
+    pub(super) async fn find_headers(&self, epoch: EpochId, numbers: Vec<u64>) -> Result<Vec<Piece>, Error> {
+        // A disposal may delete a piece after it was listed.
+        let headers = stream::iter(numbers).map(|number| self.find_header(epoch, number)).buffered(2 * PARALLEL_READS);
+        Ok(headers.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
+    }
+
+    pub(super) async fn read_header(&self, epoch: EpochId, number: u64) -> Result<(Piece, Envelope), Error> {
+        let name = name::piece(epoch, number);
+        let mut start = self.repo.get_prefix(&name, HEADER_PREFIX_LEN).await?;
+        if !start.contains(&b'\n') {
+            start = self.repo.get(&name).await?;
+        }
+        Envelope::split(&name, &start).map(|(piece, envelope, _)| (piece, envelope))
+    }
+
+    /// A header, or `None` if the piece is damaged or was deleted. The disposal deadline can delete even the newest.
+    pub(crate) async fn find_header(&self, epoch: EpochId, number: u64) -> Result<Option<Piece>, Error> {
+        Ok(self.tolerate(self.read_header(epoch, number).await)?.map(|(piece, _)| piece))
+    }
+
+    /// Encodes a piece: its header, then the bytes of its extents in order.
+    pub(crate) async fn seal_piece(&self, piece: Piece, envelope: Envelope, bytes: Vec<u8>) -> Result<(Piece, Bytes), Error> {
+        let repo = self.repo.clone();
+        blocking(move || {
+            let sealed = seal::seal(&bytes, repo.key()).map_err(|error| Error::damaged("a piece", error))?;
+            let piece = Piece { stored: sealed.len() as u64, ..piece.without_ancestors() };
+            let object = envelope.wrap(&piece, &sealed).map_err(|error| Error::damaged("a piece", error))?;
+            Ok((piece, object.into()))
+        })
+        .await
+    }
+
+    /// Uploads a piece. It is safe to retry after a lost reply.
+    pub(crate) async fn put_piece(&self, piece: &Piece, object: Bytes) -> Result<(), Error> {
+        self.repo.put(&name::piece(piece.reign, piece.number), object).await
+    }
+
+    /// The number of an epoch's newest piece.
+    pub(crate) async fn last_piece(&self, epoch: EpochId) -> Result<Option<u64>, Error> {
+        let indexed = self.indexes(epoch).await?.last().map(|(_, last, _)| *last);
+        let rest = self.repo.numbered_after(&format!("{}/{epoch}", name::LOG), indexed).await?;
+        Ok(rest.last().map(|(number, _)| *number).or(indexed))
+    }
+
+    /// Stores the headers of consecutive pieces of one epoch, so that one request can read them all.
+    pub(crate) async fn store_index(&self, pieces: &[Piece]) -> Result<(), Error> {
+        let (Some(first), Some(last)) = (pieces.first(), pieces.last()) else { return Ok(()) };
+        let name = name::index(first.reign, first.number, last.number);
+        let next = pieces.windows(2).map(|pair| {
+            let starts = pair[1].previous_end.clone().filter(|_| pair[0].number + 1 != pair[1].number);
+            Piece { previous_end: starts, ..pair[1].clone() }
+        });
+        let listed: Vec<Piece> = [first.clone()].into_iter().chain(next).collect();
+        let text = serde_json::to_vec(&listed).map_err(|error| Error::damaged(&name, error))?;
+        let sealed = seal::seal(&text, None).map_err(|error| Error::damaged(&name, error))?;
+        self.repo.put(&name, sealed).await
+    }
+}
+
+pub(super) fn parse_index(name: &str, sealed: &[u8]) -> Result<Vec<Piece>, Error> {
+    let text = seal::open(sealed, None).map_err(|reason| Error::damaged(name, reason))?;
+    let pieces: Vec<Piece> = serde_json::from_slice(&text).map_err(|error| Error::damaged(name, error))?;
+    Ok(pieces.into_iter().map(Piece::shrunk).collect())
+}

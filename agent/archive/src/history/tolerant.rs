@@ -1,0 +1,70 @@
+//! Reads the catalog despite damaged objects. A [`BackupHistory`] and its clones remember each one that they find.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use regent_core::Reason;
+use serde::de::DeserializeOwned;
+
+use super::BackupHistory;
+use crate::damage::Damage;
+use crate::error::Error;
+use crate::layout::name;
+
+/// By object name.
+#[derive(Clone, Debug, Default)]
+pub(super) struct KnownDamage(Arc<Mutex<BTreeMap<String, Damage>>>);
+
+impl KnownDamage {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Damage>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl BackupHistory {
+    /// Makes later plans avoid the object.
+    pub(crate) fn note_damage(&self, damage: Damage) {
+        self.damage.lock().insert(damage.object.clone(), damage);
+    }
+
+    pub(crate) fn known_damage(&self) -> Vec<Damage> {
+        self.damage.lock().values().cloned().collect()
+    }
+
+    pub(crate) fn is_damaged(&self, object: &str) -> bool {
+        self.damage.lock().contains_key(object)
+    }
+
+    /// The same history, without the damage that was noted so far.
+    pub(crate) fn reopened(&self) -> Self {
+        Self { damage: KnownDamage::default(), ..self.clone() }
+    }
+
+    /// `None` for a damaged object, which is noted, and for a missing one, which may have expired.
+    pub(crate) fn tolerate<T>(&self, result: Result<T, Error>) -> Result<Option<T>, Error> {
+        match result {
+            Err(Error::Missing { .. }) => Ok(None),
+            Err(Error::Damaged { name, why }) => {
+                self.note_damage(Damage::new(&name, &why));
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    pub(crate) async fn find_record<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Error> {
+        self.tolerate(self.repo.get_json(name).await)
+    }
+
+    /// Fails if objects were denied because the credentials can read nothing. That is not damage: a new backup would not help.
+    pub(crate) async fn check_access(&self) -> Result<(), Error> {
+        let is_denied = |why: &str| Reason::RepositoryRefused.is_in(why);
+        if self.known_damage().iter().any(|damage| damage.object != name::HISTORY && is_denied(&damage.reason))
+            && let Err(Error::Damaged { why, .. }) = self.repo.get(name::HISTORY).await
+            && is_denied(&why)
+        {
+            return Err(Error::Refused { store: self.repo.url().to_owned(), why });
+        }
+        Ok(())
+    }
+}

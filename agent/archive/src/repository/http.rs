@@ -1,0 +1,110 @@
+//! The HTTP client for remote repositories: trusted CAs and timeouts.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::ClientConfigKey;
+use object_store::client::{ClientOptions, HttpClient, HttpConnector};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::{ClientConfig, RootCertStore};
+
+use super::progress;
+use crate::error::Error;
+
+/// Where distributions keep the certificates that they trust.
+const CA_BUNDLES: [&str; 5] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+];
+/// The client options that [`Connector`] applies.
+pub(super) const APPLIED_OPTIONS: [ClientConfigKey; 7] = [
+    ClientConfigKey::AllowHttp,
+    ClientConfigKey::ConnectTimeout,
+    ClientConfigKey::DefaultContentType,
+    ClientConfigKey::ProxyExcludes,
+    ClientConfigKey::ProxyUrl,
+    ClientConfigKey::ReadTimeout,
+    ClientConfigKey::Timeout,
+];
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest time without a byte sent or received.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Creates the HTTP clients for all object store types.
+#[derive(Clone, Debug)]
+pub(super) struct Connector {
+    tls_config: ClientConfig,
+    allow_http: bool,
+}
+
+impl Connector {
+    /// `ca_file` has additional trusted certificates. `allow_http` permits connections without TLS.
+    pub(super) fn new(ca_file: Option<&Path>, allow_http: bool) -> Result<Self, Error> {
+        Ok(Self { tls_config: system_trust(ca_file)?, allow_http })
+    }
+}
+
+/// Trusts the system's CAs, and those in `ca_file`.
+pub fn system_trust(ca_file: Option<&Path>) -> Result<ClientConfig, Error> {
+    let mut roots = RootCertStore::empty();
+    if let Some(ca_file) = ca_file {
+        let read = CertificateDer::pem_file_iter(ca_file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+        let certificates = read.map_err(|error| Error::Invalid(format!("ca_file: {}: {error}", ca_file.display())))?;
+        if roots.add_parsable_certificates(certificates).0 == 0 {
+            return Err(Error::Invalid(format!("ca_file: {} holds no certificate", ca_file.display())));
+        }
+    }
+    let env_bundle = std::env::var("SSL_CERT_FILE").ok();
+    let system = env_bundle.iter().map(String::as_str).chain(CA_BUNDLES).find_map(|bundle| {
+        let certificates = CertificateDer::pem_file_iter(bundle).ok()?;
+        Some(roots.add_parsable_certificates(certificates.filter_map(Result::ok)).0).filter(|count| *count > 0)
+    });
+    if system.is_none() {
+        // Small images have no bundle.
+        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
+    }
+    tls_config(roots)
+}
+
+/// Always uses the ring provider, whatever the process default is.
+pub(crate) fn tls_config(roots: RootCertStore) -> Result<ClientConfig, Error> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let versions = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let tls_config = versions.map_err(|error| Error::Invalid(format!("TLS: {error}")))?;
+    Ok(tls_config.with_root_certificates(roots).with_no_client_auth())
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let http_error = |error: reqwest::Error| object_store::Error::Generic { store: "HTTP", source: Box::new(error) };
+        let allow_http = self.allow_http || options.get_config_value(&ClientConfigKey::AllowHttp).as_deref() == Some("true");
+        let mut client = reqwest::Client::builder()
+            .tls_backend_preconfigured(self.tls_config.clone())
+            .https_only(!allow_http)
+            .connect_timeout(duration(options, ClientConfigKey::ConnectTimeout)?.unwrap_or(CONNECT_TIMEOUT))
+            .user_agent(concat!("regent/", env!("CARGO_PKG_VERSION")));
+        if let Some(proxy) = options.get_config_value(&ClientConfigKey::ProxyUrl) {
+            let excludes = options.get_config_value(&ClientConfigKey::ProxyExcludes);
+            let excludes = excludes.as_deref().and_then(reqwest::NoProxy::from_string);
+            client = client.proxy(reqwest::Proxy::all(proxy).map_err(http_error)?.no_proxy(excludes));
+        }
+        let timeout = duration(options, ClientConfigKey::Timeout)?.unwrap_or(STALL_TIMEOUT);
+        let stall = duration(options, ClientConfigKey::ReadTimeout)?.unwrap_or(timeout);
+        Ok(HttpClient::new(progress::Client { inner: client.build().map_err(http_error)?, stall }))
+    }
+}
+
+fn duration(options: &ClientOptions, key: ClientConfigKey) -> object_store::Result<Option<Duration>> {
+    let Some(text) = options.get_config_value(&key) else { return Ok(None) };
+    let seconds = text.parse().ok().map(Duration::from_secs);
+    let parsed = seconds.or_else(|| text.parse::<jiff::SignedDuration>().ok()?.try_into().ok());
+    parsed.filter(|duration| !duration.is_zero()).map(Some).ok_or_else(|| object_store::Error::Generic {
+        store: "HTTP",
+        source: format!("{} = {text} is not a duration such as 90s", key.as_ref()).into(),
+    })
+}

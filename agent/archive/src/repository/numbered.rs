@@ -1,0 +1,73 @@
+//! Lists one end of a directory with millions of numbered objects. Both functions return sorted numbers with sizes.
+
+use futures_util::TryStreamExt as _;
+use futures_util::future::try_join_all;
+use object_store::ObjectStoreExt as _;
+
+use super::{Kind, Repository, local_path};
+use crate::error::Error;
+
+/// This many consecutive missing numbers end the search in a directory.
+const PROBE_WINDOW: u64 = 256;
+/// This many names in order show that a store sorts its listings. Directories and S3 Express do not.
+const SORTED_SAMPLE: usize = 500;
+
+impl Repository {
+    /// The objects after a number, or all.
+    pub(crate) async fn numbered_after(&self, dir: &str, after: Option<u64>) -> Result<Vec<(u64, u64)>, Error> {
+        if let Some(after) = after.filter(|_| local_path(&self.url).is_some()) {
+            return self.retry(Kind::List, dir, || self.probe(dir, after)).await;
+        }
+        let names = self.list(dir, after.map(file_name).as_deref()).await?;
+        let parse = |(name, bytes): (String, u64)| Some((name.parse().ok().filter(|number| file_name(*number) == name)?, bytes));
+        Ok(names.into_iter().filter_map(parse).collect())
+    }
+
+    /// A directory can only be listed whole, but a file is found quickly by its name.
+    async fn probe(&self, dir: &str, mut after: u64) -> object_store::Result<Vec<(u64, u64)>> {
+        let size = |number: u64| async move {
+            match self.inner.head(&self.path(&format!("{dir}/{}", file_name(number)))).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(None),
+                object => object.map(|object| Some((number, object.size))),
+            }
+        };
+        let mut found = Vec::new();
+        loop {
+            found.extend(
+                try_join_all((1..=PROBE_WINDOW).filter_map(|step| after.checked_add(step)).map(size)).await?.iter().flatten(),
+            );
+            match found.last() {
+                Some(&(last, _)) if last > after => after = last,
+                _ => return Ok(found),
+            }
+        }
+    }
+
+    /// The objects before a number.
+    pub(crate) async fn numbered_before(&self, dir: &str, before: u64) -> Result<Vec<(u64, u64)>, Error> {
+        let root = self.path(dir);
+        let list = || async {
+            let (mut objects, mut found) = (self.inner.list(Some(&root)), Vec::new());
+            let (mut listed, mut previous, mut is_sorted) = (0, 0, local_path(&self.url).is_none());
+            while let Some(object) = objects.try_next().await? {
+                let number = object.location.filename().and_then(|name| name.parse::<u64>().ok());
+                let is_ours = |number: &u64| object.location.as_ref() == format!("{root}/{}", file_name(*number));
+                let Some(number) = number.filter(is_ours) else { continue };
+                (listed, previous, is_sorted) = (listed + 1, number, is_sorted && previous <= number);
+                if number < before {
+                    found.push((number, object.size));
+                } else if is_sorted && listed >= SORTED_SAMPLE {
+                    break;
+                }
+            }
+            self.counters.add_pages(listed);
+            found.sort_unstable();
+            Ok(found)
+        };
+        self.retry(Kind::List, dir, list).await
+    }
+}
+
+fn file_name(number: u64) -> String {
+    format!("{number:010}")
+}

@@ -1,0 +1,52 @@
+//! A copy of a data directory that another member streams to this one.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+
+/// The longest pause in a clone, at either end. The donor's backup tool may wait for a statement that alters a table.
+pub(crate) const CHUNK_TIMEOUT: Duration = Duration::from_secs(1800);
+/// How long a receiver may read nothing. Its disk may stall or its machine may be gone, and no other member can clone meanwhile.
+pub(crate) const RECEIVER_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// An incoming clone. Only one chunk is in memory, and the donor waits until the next is requested.
+pub struct CloneStream {
+    body: Incoming,
+}
+
+impl CloneStream {
+    pub(super) fn new(body: Incoming) -> Self {
+        Self { body }
+    }
+
+    /// The next chunk, or `None` after the last. A truncated stream ends with an error, never with `None`.
+    ///
+    /// # Errors
+    ///
+    /// The donor failed, disconnected or timed out.
+    pub async fn chunk(&mut self) -> io::Result<Option<Bytes>> {
+        loop {
+            let frame = tokio::time::timeout(CHUNK_TIMEOUT, self.body.frame()).await;
+            let frame = frame.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the donor does not respond"))?;
+            match frame {
+                None => return Ok(None),
+                Some(Err(error)) => return Err(io::Error::other(format!("receive a donation: {error}"))),
+                // Trailers carry nothing.
+                Some(Ok(frame)) => {
+                    if let Ok(data) = frame.into_data() {
+                        return Ok(Some(data));
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl std::fmt::Debug for CloneStream {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Donation")
+    }
+}

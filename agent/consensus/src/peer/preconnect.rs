@@ -1,0 +1,68 @@
+//! Opens connections in advance, so that failover messages do not wait for a handshake.
+//!
+//! Any member may call any other. Only the Raft leader opens connections for heartbeats and entries: each takes memory at both
+//! ends, and their number would grow with the square of the members.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use regent_core::MemberId;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::{Class, Peers};
+use crate::Leadership;
+
+/// The most rounds that a failing link skips.
+const SKIP_MAX: u32 = 8;
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// For each failing link: the rounds still to skip, and the length of its current backoff.
+type Backoffs = BTreeMap<(MemberId, Class), (u32, u32)>;
+
+/// Runs a round at each leader change, and every `period` while a connection is missing. `period` is also the connect timeout. A
+/// failing link skips 1, 2, 4 … rounds. Ends when Raft stops.
+pub(crate) async fn keep_connected(peers: Arc<Peers>, mut leadership: watch::Receiver<Leadership>, period: Duration) {
+    let mut failed = Backoffs::new();
+    loop {
+        let is_leader = leadership.borrow_and_update().leader == Some(peers.own_id);
+        round(&peers, is_leader, &mut failed, period).await;
+        let missing = async {
+            sleep(period).await;
+            if failed.is_empty() {
+                let _timed_out = timeout(IDLE_INTERVAL, peers.changed.notified()).await;
+            }
+        };
+        tokio::select! {
+            changed = leadership.changed() => if changed.is_err() { return },
+            () = missing => {}
+        }
+    }
+}
+
+async fn round(peers: &Peers, is_leader: bool, failed: &mut Backoffs, deadline: Duration) {
+    let others = peers.book().members().into_iter().filter(|member| *member != peers.own_id);
+    let mut due = Vec::new();
+    for (member, class) in others.flat_map(|member| Class::ALL.map(|class| (member, class))) {
+        match failed.get_mut(&(member, class)) {
+            _ if class != Class::Control && !is_leader => {
+                peers.link(member, class).clear();
+                failed.remove(&(member, class));
+            }
+            Some((left, _)) if *left > 0 => *left -= 1,
+            _ => due.push((member, class)),
+        }
+    }
+    let connect = |&(member, class): &(MemberId, Class)| async move { peers.link(member, class).preconnect(deadline).await };
+    let results = join_all(due.iter().map(connect)).await;
+    for (key, result) in due.into_iter().zip(results) {
+        let before = failed.remove(&key).map_or(0, |(_, rounds)| rounds);
+        if let Err(reason) = result {
+            let rounds = (before * 2).clamp(1, SKIP_MAX);
+            failed.insert(key, (rounds, rounds));
+            tracing::debug!(to = %key.0, class = ?key.1, reason, "Cannot open a connection in advance");
+        }
+    }
+}

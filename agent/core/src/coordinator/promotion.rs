@@ -1,0 +1,167 @@
+//! Proposes the new primary with its evidence, and orders the promotion once Raft has committed it.
+
+use std::collections::BTreeSet;
+
+use super::replacement::{Replacement, Stage, millis};
+use super::{Coordinator, Output};
+use crate::ids::{Epoch, MemberId, Nonce};
+use crate::message::Order;
+use crate::position::Position;
+use crate::state::{Applied, Command, PromotionDecision, PromotionReason, Rejection, SyncMode};
+use crate::time::Clocks;
+
+impl Replacement {
+    /// The reason for the promotion. For a restart in place, it also says why no replica was promoted.
+    fn describe(&self, restart: bool) -> String {
+        let mut parts = vec![self.message.clone()];
+        if restart {
+            parts.extend(self.refused.iter().map(|(id, reason)| format!("{id}: {reason}")));
+            parts.push(self.refusal.clone());
+            // Another member could have been promoted, but the switchover named this one.
+            let target = self.target.filter(|_| self.refusal.is_empty());
+            parts.extend(
+                target.and_then(|to| Some(format!("{to}: {}", String::from(self.answers.get(&to)?.answer.unfit.clone()?)))),
+            );
+        }
+        parts.retain(|part| !part.is_empty());
+        parts.join("; ")
+    }
+}
+
+impl Coordinator {
+    /// Estimate of what a candidate lacks: what the former primary reported beyond it, and what it may have written since.
+    fn estimated_loss(&self, now: Clocks, candidate: &Position) -> u64 {
+        let Some((reported_at, position)) = self.timed_primary_position() else { return 0 };
+        let known = candidate.missing_from(position).unwrap_or(0);
+        let former = self.replacement.as_ref().and_then(|replacement| self.reports.get(&replacement.former));
+        let ended = former.filter(|last| last.report.position.is_none()).map_or(now, |last| last.at);
+        let unreported = ended.at_most_since(reported_at) + self.state.settings.renew_interval();
+        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
+        let estimated = (self.write_rate * unreported.as_secs_f64()).ceil() as u64;
+        known.saturating_add(estimated)
+    }
+
+    pub(super) fn promote(
+        &mut self,
+        now: Clocks,
+        member: MemberId,
+        counted: BTreeSet<MemberId>,
+        min_position: Option<Position>,
+        forced: bool,
+    ) {
+        let Some(min_position) = min_position else { return };
+        self.end_phase("freeze", now);
+        self.end_phase("choose", now);
+        let Some(replacement) = self.replacement.as_ref() else { return };
+        let report = self.reports.get(&member).map(|last| last.report.clone()).unwrap_or_default();
+        let answer = replacement.answers.get(&member);
+        let origin = answer.map_or_else(|| report.origin.clone(), |timed| timed.answer.origin.clone());
+        let may_lose = forced || self.state.sync.mode == SyncMode::Async;
+        let lost = if may_lose { self.estimated_loss(now, &min_position) } else { 0 };
+        let restart = member == replacement.former;
+        let reason = match (restart, forced) {
+            (true, _) => PromotionReason::Restart,
+            (_, true) => PromotionReason::Forced,
+            _ => replacement.reason,
+        };
+        let version_note = self.version_conflict(member, replacement.former).map(|note| format!("; {note}")).unwrap_or_default();
+        let loss_note = if forced { self.describe_loss(now, replacement.former, &min_position) } else { String::new() };
+        let promotion = PromotionDecision {
+            member,
+            epoch: replacement.epoch,
+            sync_version: self.state.sync.version,
+            floor: min_position,
+            origin,
+            system_id: report.system_id,
+            answered: counted,
+            reason,
+            why: replacement.describe(restart) + &version_note + &loss_note,
+            in_vain: replacement.failures,
+            at_ms: self.wall_ms,
+            phases_ms: self.outage_phases(now, replacement),
+            lost,
+            forced,
+            life: answer.map_or(report.life, |timed| timed.answer.life),
+        };
+        let epoch = replacement.epoch;
+        let id = self.propose_with_retry(Command::Appoint(promotion));
+        if let Some(replacement) = self.replacement.as_mut() {
+            replacement.stage = Stage::Promoting { id, member };
+        }
+        self.log(format!("promoting {member} after {epoch}"));
+    }
+
+    pub(super) fn on_proposed(&mut self, now: Clocks, id: u64, applied: Option<Applied>) {
+        self.finish_attempt(now, id, applied.is_some());
+        let Some(replacement) = self.replacement.as_mut() else { return };
+        if !matches!(replacement.stage, Stage::Promoting { id: pending, .. } if pending == id) {
+            return;
+        }
+        match applied {
+            // The next state shows the result. A stale epoch may mean that an earlier copy of this proposal was applied.
+            Some(Applied::Changed | Applied::Unchanged | Applied::Rejected(Rejection::StaleEpoch { .. })) => {}
+            Some(Applied::Rejected(rejection)) => {
+                // The state has changed since the members answered. Ask them again under a newer ballot.
+                self.log(format!("the promotion was rejected: {rejection}"));
+                self.ballot = self.ballot.next();
+                let ballot = self.ballot;
+                if let Some(replacement) = self.replacement.as_mut() {
+                    replacement.ballot = ballot;
+                    replacement.stage = Stage::Freezing;
+                    replacement.answers.clear();
+                    replacement.freeze_sent.clear();
+                }
+            }
+            // Outcome unknown. Neither unfreeze nor grant a lease until the state shows a commit or leadership is lost.
+            None => self.log(format!("the outcome of proposal {id} is not known yet: retrying")),
+        }
+    }
+
+    /// Orders the new epoch's primary to promote, and the other members to follow it.
+    pub(super) fn on_new_epoch(&mut self, now: Clocks) {
+        let Some(primary) = self.state.primary.clone() else { return };
+        let replaced = self.replacement.take();
+        self.last_replaced = Some(now);
+        self.commit_ms = replaced.as_ref().map_or(0.0, |replacement| millis(now.at_least_since(replacement.phase_started)));
+        self.follow_sent.clear();
+        let lease = self.state.settings.lease();
+        let grant = replaced.as_ref().and_then(|replacement| {
+            let timed = replacement.answers.get(&primary.member)?;
+            let is_recent = now.at_least_since(timed.at) < lease / 3;
+            let is_next_epoch = replacement.epoch.next() == primary.epoch;
+            timed.answer.lease_request.filter(|_| is_recent && is_next_epoch)
+        });
+        self.send_promote(now, primary.member, primary.epoch, grant);
+        if let Some(replacement) = replaced
+            && replacement.reason == PromotionReason::Switchover
+            && primary.member == replacement.former
+        {
+            self.log("switchover rolled back: the old primary was promoted again".to_owned());
+        }
+        self.order_followers(now, true);
+    }
+
+    /// Also grants the lease requested in the freeze answer. The later Raft commit of the promotion was its quorum round.
+    pub(super) fn send_promote(&mut self, now: Clocks, member: MemberId, epoch: Epoch, request: Option<(u64, u64, Nonce)>) {
+        let grant = request.filter(|(_, _, nonce)| self.grantor.may_grant(epoch, *nonce, now)).map(|(_, request, nonce)| {
+            self.grantor.remember(epoch, nonce, self.state.settings.lease(), now);
+            // The new primary may take writes before its first renewal arrives.
+            self.renewed_at = Some((epoch, now));
+            (request, self.state.settings.lease_ms)
+        });
+        let required_acks = if self.state.sync.mode == SyncMode::Sync { self.state.sync.required_acks } else { 0 };
+        self.promote_sent = Some(now);
+        self.out.push_back(Output::Send {
+            to: member,
+            order: Order::Promote {
+                ballot: self.ballot,
+                epoch,
+                grant,
+                sync_version: self.state.sync.version,
+                required_acks,
+                timeline: self.state.timeline_ahead(),
+                commit_ms: self.commit_ms,
+            },
+        });
+    }
+}

@@ -1,0 +1,307 @@
+//! Coordinates a standby cluster and its cutover from the source server.
+//!
+//! ```text
+//!   source is primary ── all members replicate from it; the first empty one clones it, the others clone a member
+//!   cutover requested ──► Demote it ──► Vacate{its last position} ──► Freeze all once they reach it ──► promote
+//!        └ not fenced, or no member catches up in time ──► the source is made primary again, and unfenced
+//! ```
+//!
+//! The source has no agent, so the Raft leader acts and reports for it.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::choice::enough_answers;
+use super::housekeeping::PROMOTE_RETRY;
+use super::replacement::{ANSWER_TIMEOUT, Stage};
+use super::{Coordinator, Output};
+use crate::ids::{EngineKind, MemberId};
+use crate::message::{Ineligible, Report, Role, ServerStatus};
+use crate::position::Position;
+use crate::state::{Command, HandedOver, Phase, Primary, PromotionReason, Switchover, SyncMode};
+use crate::time::Clocks;
+
+/// If the source is not fenced within this time, it is unfenced.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(6);
+/// The same for PostgreSQL, where the other site's primary must shut down. It has already flushed its buffers by then.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(16);
+/// How long members have to reach the old primary's final position.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The source counts as down when no replica has received anything from it for this long.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a forced cutover waits for proof that the source is down. Probing an unreachable host takes seconds.
+const PROOF_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Coordinator {
+    /// Only an operator starts a cutover, because an unreachable source may still take writes.
+    pub(super) fn cutover_trigger(&mut self, now: Clocks, primary: &Primary) -> Option<(PromotionReason, String)> {
+        let forced = self.request().filter(|request| request.allow_data_loss).cloned();
+        match (&primary.phase, forced) {
+            // The source is already fenced, so only earlier writes can be lost.
+            (Phase::Vacated { .. }, Some(request)) => Some((PromotionReason::Forced, request.reason)),
+            // Resume the cutover of an earlier coordinator.
+            (Phase::Vacated { reason, .. }, None) => Some((PromotionReason::Switchover, reason.clone())),
+            (_, Some(request)) => self.forced_cutover_trigger(now, &request),
+            (Phase::Appointed, None) => None,
+            (Phase::Serving, None) => self.switchover_trigger(now),
+        }
+    }
+
+    fn forced_cutover_trigger(&mut self, now: Clocks, request: &Switchover) -> Option<(PromotionReason, String)> {
+        let Some(reason) = self.loss_obstacle(now) else { return Some((PromotionReason::Forced, request.reason.clone())) };
+        self.switchover_blocked.take_if(|(id, _)| *id != request.id);
+        let (_, since) = *self.switchover_blocked.get_or_insert((request.id, now));
+        if now.at_least_since(since) > PROOF_TIMEOUT {
+            self.abort_switchover(now, &reason);
+        }
+        None
+    }
+
+    /// Why the source cannot be declared lost: it is unfenced and may take writes. A missing report proves nothing.
+    fn loss_obstacle(&self, now: Clocks) -> Option<String> {
+        let Some(report) = self.fresh_report(now, MemberId::SOURCE) else {
+            return Some("the Raft leader does not know yet whether the source server is down: try again shortly".to_owned());
+        };
+        if report.server != ServerStatus::Stopped {
+            let problem = if report.trouble.is_empty() { String::new() } else { format!(" ({})", report.trouble) };
+            return Some(format!(
+                "the source server is still up{problem}: cut over without --lost, or stop it permanently first"
+            ));
+        }
+        // A connection to a failed host stays open for a long time, but a live source sends a heartbeat every second.
+        let wait_left = |report: &Report| {
+            let idle = Duration::from_millis(report.receiver.filter(|receiver| receiver.connected)?.silent_ms);
+            SOURCE_TIMEOUT.checked_sub(idle).filter(|left| !left.is_zero())
+        };
+        let last = self.state.databases().filter_map(|(id, _)| Some((wait_left(self.fresh_report(now, id)?)?, id))).max()?;
+        let (left, member) = (last.0.as_secs() + 1, last.1);
+        Some(format!(
+            "{member} has just heard from the source server: stop the source permanently; if it is down, try again in {left} s"
+        ))
+    }
+
+    /// Whether a forced request may override the running replacement.
+    pub(super) fn may_be_forced(&self, now: Clocks) -> bool {
+        let vacated = self.replacement.as_ref().is_some_and(|replacement| replacement.vacated);
+        !self.state.is_standby() || vacated || self.loss_obstacle(now).is_none()
+    }
+
+    /// Why the source's state prevents a cutover now.
+    pub(super) fn source_obstacle(&self, now: Clocks) -> Option<String> {
+        match self.fresh_report(now, MemberId::SOURCE) {
+            None => Some("the source server's status is not known yet: try again shortly".to_owned()),
+            // A running source may have to be fenced by the operator.
+            Some(report) if report.server != ServerStatus::Running || !report.trouble.is_empty() => Some(report.trouble.clone()),
+            Some(_) => None,
+        }
+    }
+
+    /// The source's last reported position, if this is a standby cluster.
+    pub(super) fn source_position(&self) -> Option<Position> {
+        if self.state.is_standby() { self.primary_position().cloned() } else { None }
+    }
+
+    /// The server that `id` clones if it needs to. `None`: it must wait for a donor.
+    pub(super) fn donor_for(&self, now: Clocks, id: MemberId, primary: MemberId) -> Option<MemberId> {
+        if !primary.is_source() {
+            return Some(primary);
+        }
+        let streams = |report: &Report| {
+            let connected = report.receiver.is_some_and(|receiver| receiver.connected);
+            report.role == Role::Replica && report.server == ServerStatus::Running && connected && !report.wants_reclone
+        };
+        let reports = || self.state.active_databases().filter_map(|(id, _)| Some((id, self.fresh_report(now, id)?)));
+        if let Some((donor, _)) = reports().find(|(other, report)| *other != id && streams(report)) {
+            return Some(donor);
+        }
+        // Only one member at a time clones the source, which is serving clients.
+        let lacks_data = |report: &Report| report.empty || report.server == ServerStatus::Recloning;
+        let has_data = self.fresh_report(now, id).is_some_and(|report| !lacks_data(report));
+        let first = reports().find(|(_, report)| lacks_data(report)).map(|(first, _)| first);
+        let source_is_up = self.fresh_report(now, MemberId::SOURCE).is_some_and(|report| report.server == ServerStatus::Running);
+        (has_data || (source_is_up && first == Some(id))).then_some(primary)
+    }
+
+    /// Routine work of a standby cluster while no cutover is running.
+    pub(super) fn housekeep_standby(&mut self, now: Clocks, primary: &Primary) {
+        let report = self.fresh_report(now, MemberId::SOURCE);
+        let problem = report.map_or("its status is not known yet", |report| report.trouble.as_str());
+        self.status = match (&primary.phase, problem) {
+            (Phase::Appointed, _) => "re-enabling writes on the source server".to_owned(),
+            (_, "") => "standby of the source server: regentctl take-over promotes this cluster".to_owned(),
+            (_, problem) => format!("standby of the source server: {problem}"),
+        };
+        let just_sent = self.promote_sent.is_some_and(|at| now.at_least_since(at) < PROMOTE_RETRY);
+        if primary.phase == Phase::Appointed && !just_sent {
+            self.send_promote(now, primary.member, primary.epoch, None);
+        }
+        self.move_leadership_off_witness(now);
+        self.order_followers(now, false);
+    }
+
+    /// A witness cannot connect to the source, so it transfers Raft leadership to a database member.
+    fn move_leadership_off_witness(&mut self, now: Clocks) {
+        let witness = self.state.members.get(&self.me).is_some_and(|info| info.witness);
+        if !witness || self.transfer_sent.is_some_and(|at| now.at_least_since(at) < FENCE_TIMEOUT) {
+            return;
+        }
+        let target = self.state.active_databases().map(|(id, _)| id).find(|id| self.fresh_report(now, *id).is_some());
+        if let Some(to) = target {
+            self.transfer_sent = Some(now);
+            self.log(format!("transferring Raft leadership to {to}: a witness cannot connect to the source server"));
+            self.out.push_back(Output::Transfer { to });
+        }
+    }
+
+    fn fence_timeout(&self) -> Duration {
+        if self.state.engine() == Some(EngineKind::Postgres) { SHUTDOWN_TIMEOUT } else { FENCE_TIMEOUT }
+    }
+
+    pub(super) fn drive_cutover(&mut self, now: Clocks) {
+        let Some(replacement) = self.replacement.as_ref() else { return };
+        let waited = now.at_least_since(replacement.started);
+        let lost = replacement.forced && !replacement.vacated;
+        match replacement.stage {
+            Stage::Promoting { .. } => "waiting for Raft to commit the promotion".clone_into(&mut self.status),
+            Stage::Demoting if waited > self.fence_timeout() => {
+                self.roll_back_cutover(now, "the source server was not fenced in time")
+            }
+            Stage::Demoting => "cutover: blocking writes on the source server".clone_into(&mut self.status),
+            Stage::Freezing if lost && self.source_is_back(now) => {
+                self.abort_switchover(now, "the source server responds, so data loss is avoidable: cut over without --lost");
+            }
+            Stage::Freezing => {
+                self.send_freeze(now);
+                self.choose_successor(now);
+            }
+        }
+    }
+
+    /// Describes an accepted data loss. The source's last writes cannot be counted.
+    pub(super) fn describe_loss(&self, now: Clocks, former: MemberId, resumed: &Position) -> String {
+        match self.timed_primary_position() {
+            None => "; the amount of lost data is unknown".to_owned(),
+            Some((at, position)) if former.is_source() => {
+                let age = now.at_least_since(at).as_secs_f64();
+                format!("; the source was at {position} {age:.1} s earlier, and this cluster continues from {resumed}")
+            }
+            Some(_) => String::new(),
+        }
+    }
+
+    fn source_is_back(&self, now: Clocks) -> bool {
+        self.fresh_report(now, MemberId::SOURCE).is_some_and(|report| report.server != ServerStatus::Stopped)
+    }
+
+    /// All members have a prefix of the same history. Promotes the most advanced eligible one, which all others can follow.
+    fn choose_successor(&mut self, now: Clocks) {
+        let Some(replacement) = self.replacement.as_ref() else { return };
+        let waited = now.at_least_since(replacement.freezing_since);
+        let (to, forced) = (replacement.target, replacement.forced);
+        let candidates = self.candidates(now, replacement);
+        let info = |id: &MemberId| self.state.members.get(id);
+        let is_eligible = |id: &MemberId| info(id).is_some_and(|info| !info.tags.nofailover) && !self.state.retiring.contains(id);
+        let priority = |id: &MemberId| info(id).map_or(0, |info| info.tags.priority);
+        let successor = candidates
+            .iter()
+            .filter(|(id, candidate)| candidate.unfit.is_none() && is_eligible(id) && to.is_none_or(|to| to == **id))
+            .max_by_key(|(id, candidate)| (candidate.position.amount(), !candidate.outruns, priority(id), Reverse(**id)));
+        let is_pending = |id: MemberId| !replacement.answers.contains_key(&id) && !replacement.refused.contains_key(&id);
+        let awaits_others = self
+            .state
+            .databases()
+            .any(|(id, _)| replacement.is_applying(id) || (is_pending(id) && self.fresh_report(now, id).is_some()));
+        // A more advanced member is awaited until the timeout makes it ineligible.
+        let applier_is_ahead = |position: &Position| {
+            let mut appliers =
+                candidates.iter().filter(|(id, candidate)| is_eligible(id) && candidate.unfit == Some(Ineligible::Applies));
+            forced && to.is_none() && appliers.any(|(_, candidate)| candidate.position.amount() > position.amount())
+        };
+        match successor.map(|(id, candidate)| (*id, candidate.position.clone())) {
+            Some(_) if awaits_others && waited < ANSWER_TIMEOUT => {}
+            Some((_, position)) if applier_is_ahead(&position) => {
+                "cutover: the most advanced member is still applying transactions".clone_into(&mut self.status);
+            }
+            Some((successor, position)) => {
+                let counted: BTreeSet<MemberId> = candidates.keys().copied().collect();
+                self.promote(now, successor, counted, Some(position), forced);
+            }
+            None if waited < CATCH_UP_TIMEOUT => {
+                "cutover: members are receiving the source server's last writes".clone_into(&mut self.status)
+            }
+            None => {
+                let reason = |(id, candidate): (&MemberId, &super::Candidate)| {
+                    let unfit = candidate.unfit.clone().map(String::from);
+                    format!("{id}: {}", unfit.unwrap_or_else(|| "is not eligible for promotion".to_owned()))
+                };
+                let reason = candidates.iter().map(reason).collect::<Vec<_>>().join("; ");
+                let reason = if reason.is_empty() { "no member has answered".to_owned() } else { reason };
+                if replacement.vacated { self.roll_back_cutover(now, &reason) } else { self.abort_switchover(now, &reason) }
+            }
+        }
+    }
+
+    /// Hands the writes over to another cluster once local replicas have the final position. Returns `false` if no handover is in
+    /// progress, in which case this is an ordinary change of primary.
+    pub(super) fn drive_handover(&mut self, now: Clocks) -> bool {
+        let Some(replacement) = self.replacement.as_ref().filter(|each| each.target == Some(MemberId::SOURCE)) else {
+            return false;
+        };
+        let successor = self.request().map(|request| request.heir.clone()).filter(|successor| !successor.is_empty());
+        let in_time = replacement.vacated && now.at_least_since(replacement.freezing_since) < CATCH_UP_TIMEOUT;
+        let (Some(successor), Some(position), true) = (successor, replacement.final_position.clone(), in_time) else {
+            if let Some(replacement) = self.replacement.as_mut() {
+                replacement.target = None;
+            }
+            return false;
+        };
+        let (former, epoch, proposed) = (replacement.former, replacement.epoch, replacement.vacate_proposed);
+        let is_vacated = self.state.primary.as_ref().is_some_and(|primary| matches!(primary.phase, Phase::Vacated { .. }));
+        let candidates = self.candidates(now, replacement);
+        let phases_ms = replacement.phases_ms.clone();
+        let caught_up = candidates.iter().filter(|(_, candidate)| candidate.unfit.is_none() && !candidate.forgot);
+        let holders: BTreeSet<MemberId> = caught_up.map(|(id, _)| *id).collect();
+        let is_replicated = match self.state.sync.mode {
+            SyncMode::Sync => enough_answers(&self.state, &holders),
+            SyncMode::Degraded => true,
+            _ => !holders.is_empty(),
+        };
+        "the standby cluster takes over".clone_into(&mut self.status);
+        if !is_vacated && !proposed {
+            let reason = format!("the cluster {successor} takes over");
+            self.propose_with_retry(Command::Vacate { member: former, epoch, reason, position: Some(position.clone()) });
+            if let Some(replacement) = self.replacement.as_mut() {
+                replacement.vacate_proposed = true;
+            }
+        }
+        if is_replicated && is_vacated {
+            let at_ms = self.wall_ms;
+            self.log(format!("handing {epoch} over to the cluster {successor}, at {position}"));
+            let id = self.propose_with_retry(Command::HandOver {
+                epoch,
+                to: HandedOver { heir: successor, held: position },
+                at_ms,
+                phases_ms,
+            });
+            if let Some(replacement) = self.replacement.as_mut() {
+                replacement.stage = Stage::Promoting { id, member: MemberId::SOURCE };
+            }
+        }
+        true
+    }
+
+    /// Makes the source primary again. The new epoch voids any delayed order to fence it.
+    fn roll_back_cutover(&mut self, now: Clocks, reason: &str) {
+        let final_position = self.replacement.as_ref().and_then(|replacement| replacement.final_position.clone());
+        let Some(position) = final_position.or_else(|| self.primary_position().cloned()) else {
+            self.status = format!("cutover: {reason}");
+            return;
+        };
+        if let Some(replacement) = self.replacement.as_mut() {
+            reason.clone_into(&mut replacement.refusal);
+        }
+        self.log(format!("cutover aborted: {reason}"));
+        self.promote(now, MemberId::SOURCE, BTreeSet::new(), Some(position), false);
+    }
+}

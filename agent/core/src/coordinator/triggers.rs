@@ -1,0 +1,81 @@
+//! Detects the conditions that require a new primary.
+
+use std::time::Duration;
+
+use super::Coordinator;
+use crate::Reason;
+use crate::message::{Notice, NoticeKind};
+use crate::state::{Phase, PromotionReason};
+use crate::time::Clocks;
+
+/// Classifies the message with which a member reports its server's exit.
+fn classify_exit(reason: &str) -> PromotionReason {
+    if Reason::ServerUnhealthy.is_in(reason) { PromotionReason::Unhealthy } else { PromotionReason::Crash }
+}
+
+impl Coordinator {
+    pub(super) fn on_notice(&mut self, now: Clocks, notice: Notice) {
+        let Notice { from, epoch, what } = notice;
+        let is_primary =
+            self.state.primary.as_ref().is_some_and(|is_primary| is_primary.member == from && is_primary.epoch == epoch);
+        if !is_primary {
+            return;
+        }
+        match what {
+            NoticeKind::Exited { reason } => self.ensure_replacement(now, classify_exit(&reason), &reason),
+            // Not treated as a crash: a lost host or container is not awaited, however recent its promotion.
+            NoticeKind::Lost { reason } => self.ensure_replacement(now, PromotionReason::Silent, &reason),
+            NoticeKind::Vacated { reason, position } => {
+                self.ensure_replacement(now, classify_exit(&reason), &reason);
+                self.on_vacated(now, epoch, position);
+            }
+        }
+    }
+
+    fn ensure_replacement(&mut self, now: Clocks, reason: PromotionReason, message: &str) {
+        if self.replacement.is_none() && !self.state.paused && !self.state.stopped {
+            self.begin_replacement(now, reason, message);
+        }
+    }
+
+    /// Why the primary must be replaced, if it must.
+    pub(super) fn reason_to_replace(&mut self, now: Clocks) -> Option<(PromotionReason, String)> {
+        let primary = self.state.primary.clone()?;
+        let settings = self.state.settings.clone();
+        if primary.member.is_source() {
+            return self.cutover_trigger(now, &primary);
+        }
+        if let Some(reason) = self.switchover_trigger(now) {
+            return Some(reason);
+        }
+        if let Some(reason) = self.restore_trigger(now, &primary) {
+            return Some(reason);
+        }
+        if self.state.paused && !self.state.is_starting() {
+            self.status = "paused: no automatic failover".to_owned();
+            return None;
+        }
+        if let Phase::Vacated { reason, .. } = &primary.phase {
+            return Some((classify_exit(reason), reason.clone()));
+        }
+        let report = self.reports.get(&primary.member);
+        if let Some(last) = report
+            && last.report.vacated >= primary.epoch
+        {
+            let message = last.report.vacated_reason.clone();
+            return Some((classify_exit(&message), message));
+        }
+        if primary.phase == Phase::Appointed {
+            let since = self.promoted_at.filter(|(epoch, _)| *epoch == primary.epoch).map_or(self.elected_at, |(_, at)| at);
+            // The back-off is for a slow member, not for a dead one.
+            let timeout = match self.fresh_report(now, primary.member) {
+                Some(_) => self.state.promotion_timeout(),
+                None => Duration::from_millis(settings.failover.serving_timeout_ms),
+            };
+            let timed_out = now.at_least_since(since) > timeout;
+            return timed_out
+                .then(|| (PromotionReason::NotServing, format!("{} did not become writable in time", primary.member)));
+        }
+        self.unreachable_trigger(now, primary.member, primary.epoch)
+    }
+}

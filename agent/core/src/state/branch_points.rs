@@ -1,0 +1,86 @@
+//! The positions at which MariaDB histories may have diverged.
+//!
+//! A recloned server reuses the sequence numbers of its discarded transactions. A member that holds one of those, and was down
+//! until the number was reused, has the right position and the wrong rows. So its position is compared with each new primary's
+//! starting position, and not only with the primary's current one.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::Epoch;
+use crate::position::Position;
+
+/// How many primary changes are retained. A member that missed more is recloned.
+const MAX_RETAINED: usize = 200;
+
+/// The starting position of each primary that succeeded a different member.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct BranchPoints {
+    #[serde(rename = "held")]
+    positions: BTreeMap<Epoch, Position>,
+    /// Entries up to and including this epoch were dropped.
+    #[serde(rename = "forgotten")]
+    pruned_through: Epoch,
+}
+
+impl BranchPoints {
+    pub(super) fn record(&mut self, epoch: Epoch, position: Position) {
+        self.positions.insert(epoch, position);
+        while self.positions.len() > MAX_RETAINED
+            && let Some((epoch, _)) = self.positions.pop_first()
+        {
+            self.pruned_through = epoch;
+        }
+    }
+
+    /// The epoch in which the current member became primary. Its later promotions do not count, because replicas keep receiving
+    /// and need not learn of them.
+    #[must_use]
+    pub fn newest(&self) -> Epoch {
+        self.positions.last_key_value().map_or(Epoch(1), |(epoch, _)| *epoch)
+    }
+
+    /// The current primary's position when it succeeded another member.
+    #[must_use]
+    pub fn start_position(&self) -> Option<&Position> {
+        self.positions.last_key_value().map(|(_, position)| position)
+    }
+
+    /// Whether all transactions in `position` survived the later failovers. It must contain none newer than epoch `received`.
+    #[must_use]
+    pub fn survived(&self, received: Epoch, position: &Position) -> bool {
+        let missed = (Bound::Excluded(received), Bound::Unbounded);
+        received >= self.pruned_through && self.positions.range(missed).all(|(_, start)| start.contains(position))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn gtids(text: &str) -> Position {
+        Position::Mariadb(text.parse().expect("GTIDs"))
+    }
+
+    #[test]
+    fn reused_sequence_number_does_not_hide_lost_transaction() {
+        let mut points = BranchPoints::default();
+        points.record(Epoch(2), gtids("0-1-104"));
+        points.record(Epoch(3), gtids("0-1-104,0-2-106"));
+        assert!(!points.survived(Epoch(1), &gtids("0-1-108")), "109 of server 1 may be there by now");
+        assert!(points.survived(Epoch(1), &gtids("0-1-103")));
+        assert!(points.survived(Epoch(2), &gtids("0-1-104,0-2-105")));
+    }
+
+    #[test]
+    fn member_older_than_retained_history_is_not_trusted() {
+        let mut points = BranchPoints::default();
+        for epoch in 2..=MAX_RETAINED as u64 + 2 {
+            points.record(Epoch(epoch), gtids("0-1-9"));
+        }
+        assert!(!points.survived(Epoch(1), &gtids("0-1-1")));
+        assert!(points.survived(Epoch(2), &gtids("0-1-1")));
+    }
+}

@@ -1,0 +1,281 @@
+//! A member's safety guarantees: freezes, vacated epochs and the dead-man's switch all outlive the agent process.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use regent_core::member::{Input, Op, OpOutcome, Output, ProbeKind, Record};
+use regent_core::message::{Answer, Order, RenewReply};
+use regent_core::state::{Applied, Command};
+use regent_core::{EngineKind, Epoch, Nonce};
+
+use super::support::{
+    A, B, C, Harness, NONCE, answer, armed, at, ballot, follow, op, promote, promoted, promotion, refused, renewal, serving,
+    set_members, start_promotion,
+};
+
+#[test]
+fn stale_follow_order_does_not_undo_a_freeze() {
+    let mut b = Harness::start(Record::default(), &serving());
+    assert!(matches!(b.freeze(ballot(2, 1), Epoch(1), 5), Some(Answer::Frozen(_))));
+    let outputs = b.order(follow(ballot(1, 9), Epoch(1), A));
+    assert!(refused(&outputs) && op(&outputs).is_none());
+    assert_eq!(b.member.record().frozen, Some((ballot(2, 1), Epoch(1))));
+}
+
+#[test]
+fn a_freeze_is_answered_only_once_it_is_durable() {
+    let mut b = Harness::start(Record::default(), &serving());
+    let outputs = b.step(Input::Order {
+        token: 1,
+        order: Order::Freeze { ballot: ballot(2, 1), epoch: Epoch(1), reach: None, forced: false },
+    });
+    let (id, _) = op(&outputs).expect("the receiver stops at once");
+    let frozen =
+        OpOutcome::Held { position: super::support::position(5), origin: String::new(), system_id: String::new(), unfit: None };
+    assert_eq!(answer(&b.step(Input::OpDone { id, outcome: frozen })), None, "nothing is durable yet");
+    assert!(matches!(answer(&b.sync(&outputs)), Some(Answer::Frozen(_))));
+}
+
+#[test]
+fn a_frozen_replica_receives_nothing_after_a_restart() {
+    let state = serving();
+    let mut b = Harness::start(Record::default(), &state);
+    b.freeze(ballot(2, 1), Epoch(1), 5);
+    let mut restarted = Harness::start(b.durable.clone(), &state);
+    let outputs = restarted.order(follow(ballot(1, 9), Epoch(1), A));
+    assert!(refused(&outputs) && op(&outputs).is_none());
+    for _ in 0..50 {
+        let outputs = restarted.step(Input::Tick);
+        assert!(!matches!(op(&outputs), Some((_, Op::Follow { .. } | Op::Promote { .. } | Op::Reclone { .. }))));
+    }
+}
+
+#[test]
+fn follow_order_with_a_newer_ballot_unfreezes() {
+    let mut b = Harness::start(Record::default(), &serving());
+    b.freeze(ballot(2, 1), Epoch(1), 5);
+    let outputs = b.order(follow(ballot(2, 2), Epoch(1), A));
+    assert!(matches!(op(&outputs), Some((_, Op::Follow { .. }))));
+}
+
+#[test]
+fn only_a_new_accepted_order_interrupts_a_running_follow() {
+    let supersedes = |outputs: &[Output]| outputs.iter().any(|output| matches!(output, Output::Supersede));
+    let mut b = Harness::start(Record::default(), &serving());
+    assert!(op(&b.order(follow(ballot(2, 2), Epoch(1), A))).is_some(), "it asks A, and A may be dead");
+    assert!(!supersedes(&b.order(follow(ballot(2, 3), Epoch(1), A))), "the same again");
+    let freeze = |attempt| Order::Freeze { ballot: attempt, epoch: Epoch(1), reach: None, forced: false };
+    assert!(!supersedes(&b.order(freeze(ballot(2, 1)))), "refused");
+    assert!(supersedes(&b.order(freeze(ballot(3, 1)))));
+    let mut b = Harness::start(Record::default(), &serving());
+    b.order(follow(ballot(2, 2), Epoch(1), A));
+    assert!(supersedes(&b.order(follow(ballot(3, 1), Epoch(2), C))), "another primary");
+}
+
+#[test]
+fn an_older_epoch_is_not_followed() {
+    let mut b = Harness::start(Record { newest: Epoch(4), ..Record::default() }, &serving());
+    assert!(refused(&b.order(follow(ballot(9, 1), Epoch(3), C))));
+}
+
+#[test]
+fn promotion_in_a_frozen_epoch_is_refused() {
+    let mut b = Harness::start(Record::default(), &serving());
+    b.freeze(ballot(2, 1), Epoch(2), 5);
+    assert!(refused(&b.order(promote(3, Epoch(2)))));
+    assert!(!refused(&b.order(promote(3, Epoch(3)))));
+}
+
+#[test]
+fn a_vacated_epoch_is_never_served_again() {
+    let mut b = Harness::start(Record { vacated: Epoch(3), newest: Epoch(3), ..Record::default() }, &serving());
+    assert!(refused(&b.order(promote(9, Epoch(3)))));
+}
+
+#[test]
+fn promotion_waits_until_the_dead_mans_switch_is_armed() {
+    let mut b = Harness::start(Record::default(), &serving());
+    let mut outputs = b.order(promote(3, Epoch(2)));
+    outputs.extend(b.step(Input::Tick));
+    assert!(op(&outputs).is_none(), "there is no lease");
+    let request = renewal(&outputs).expect("it asks for a lease");
+    let granted = RenewReply::Granted { request, epoch: Epoch(2), lease_ms: 1000, peers: Vec::new(), sole_voter: false };
+    let outputs = b.step(Input::Renewed(granted));
+    assert!(op(&outputs).is_none(), "the switch has not taken the deadline");
+    let (epoch, deadline) = armed(&outputs).expect("it arms");
+    let outputs = b.step(Input::Armed { epoch, deadline, ok: true });
+    assert!(matches!(op(&outputs), Some((_, Op::Promote { .. }))));
+}
+
+#[test]
+fn a_grant_to_an_older_request_is_void() {
+    let mut b = Harness::start(Record::default(), &serving());
+    b.order(promote(3, Epoch(2)));
+    let granted = RenewReply::Granted { request: 1, epoch: Epoch(2), lease_ms: 1000, peers: Vec::new(), sole_voter: false };
+    assert!(armed(&b.step(Input::Renewed(granted))).is_none());
+}
+
+#[test]
+fn primary_is_killed_if_its_supervisor_changed_since_the_promotion() {
+    let record = Record { newest: Epoch(2), appointed: Some((Epoch(2), Nonce(1))), ..Record::default() };
+    let mut b = Harness::start(record, &serving());
+    let deadline = at(900_000).deadline(std::time::Duration::from_secs(1));
+    let armed = Some((Epoch(2), deadline));
+    let outputs = b.step(Input::SupervisorUp { nonce: NONCE, running: true, armed, empty: false });
+    assert!(outputs.iter().any(|output| matches!(output, Output::Kill { .. })));
+}
+
+#[test]
+fn restarted_agent_requests_the_lease_once_the_supervisor_connects() {
+    let record = Record { newest: Epoch(2), appointed: Some((Epoch(2), NONCE)), promoted: Some(Epoch(2)), ..Record::default() };
+    let mut b = Harness::unconnected(EngineKind::Mysql, record, &serving());
+    let armed = Some((Epoch(2), at(0).deadline(Duration::from_secs(1))));
+    assert!(renewal(&b.step(Input::SupervisorUp { nonce: NONCE, running: true, armed, empty: false })).is_some());
+}
+
+#[test]
+fn killed_server_vacates_its_epoch_only_after_it_exits() {
+    let mut b = Harness::start(Record::default(), &serving());
+    let (id, _) = start_promotion(&mut b).expect("it promotes");
+    let failed = OpOutcome::Failed { reason: "disk".to_owned(), refused: false, diverged: false, unknown: false };
+    let killed = b.step(Input::OpDone { id, outcome: failed });
+    assert!(killed.iter().any(|output| matches!(output, Output::Kill { .. })));
+    b.now += 20_000;
+    b.step(Input::Tick);
+    assert_eq!(b.member.record().vacated, Epoch(0), "it may be writable until its end is told");
+    b.step(Input::Exited { reason: "killed".to_owned() });
+    assert_eq!(b.member.record().vacated, Epoch(2));
+}
+
+#[test]
+fn dying_server_is_reported_at_once_but_vacates_only_after_it_exits() {
+    let mut b = promoted();
+    assert!(b.member.may_write(at(b.now)));
+    let sent = b.step(Input::Dying);
+    assert!(sent.iter().any(|output| matches!(output, Output::Announce(announce) if !announce.writable)), "{sent:?}");
+    assert!(sent.iter().any(|output| matches!(output, Output::Notice(notice) if notice.epoch == Epoch(2))), "{sent:?}");
+    assert!(!b.member.may_write(at(b.now)), "health checks say so before the lease ends");
+    assert!(b.step(Input::Dying).is_empty(), "once is enough");
+    b.now += 500;
+    let renews = b.step(Input::Tick);
+    assert!(renews.iter().any(|output| matches!(output, Output::Renew(renew) if renew.lease_for.is_none())), "{renews:?}");
+    assert_eq!(b.member.record().vacated, Epoch(0), "it may be writable until its end is told");
+    let started = b.step(Input::Exited { reason: "killed".to_owned() });
+    assert_eq!(b.member.record().vacated, Epoch(2));
+    assert!(matches!(op(&started), Some((_, Op::Start))), "a death in service is no failed start: {started:?}");
+}
+
+#[test]
+fn crashed_primary_restarts_after_the_failover_unless_it_is_needed() {
+    for (others, waits) in [(&[A, C][..], true), (&[C][..], false)] {
+        let mut b = promoted();
+        let mut state = serving();
+        state.sync.members = others.iter().copied().collect();
+        b.step(Input::State(Arc::new(state)));
+        let on_exit = b.step(Input::Exited { reason: "killed".to_owned() });
+        assert_eq!(op(&on_exit).is_none(), waits, "{others:?}: {on_exit:?}");
+        b.now += 300;
+        let later = b.step(Input::Tick);
+        assert_eq!(matches!(op(&later), Some((_, Op::Start))), waits, "{others:?}: {later:?}");
+    }
+}
+
+#[test]
+fn primary_killed_by_its_agent_also_delays_its_restart() {
+    let mut b = promoted();
+    let mut state = serving();
+    state.sync.members = [A, C].into();
+    b.step(Input::State(Arc::new(state)));
+    let hangs = Input::Probed { kind: ProbeKind::Kept, took: Duration::from_secs(60), error: Some("timeout".to_owned()) };
+    let killed = b.step(hangs);
+    assert!(killed.iter().any(|output| matches!(output, Output::Kill { .. })), "{killed:?}");
+    let on_exit = b.step(Input::Exited { reason: "killed".to_owned() });
+    assert!(op(&on_exit).is_none(), "{on_exit:?}");
+}
+
+#[test]
+fn primary_that_exits_after_its_successor_was_selected_delays_its_restart() {
+    let mut b = promoted();
+    let mut state = serving();
+    for (member, others) in [(B, [A, C]), (C, [A, B])] {
+        let decision = promotion(&state, member, 9, &[A, C]);
+        assert_eq!(state.apply(Command::Appoint(decision)), Applied::Changed);
+        state.sync.members = others.into();
+    }
+    b.step(Input::State(Arc::new(state)));
+    let on_exit = b.step(Input::Exited { reason: "killed".to_owned() });
+    assert!(op(&on_exit).is_none(), "{on_exit:?}");
+}
+
+#[test]
+fn rebooted_former_primary_starts_once_its_successor_serves_or_on_timeout() {
+    let mut state = serving();
+    let decision = promotion(&state, B, 9, &[C]);
+    assert_eq!(state.apply(Command::Appoint(decision)), Applied::Changed);
+    set_members(&mut state, &[A, C]);
+    let record = Record {
+        appointed: Some((Epoch(2), NONCE)),
+        promoted: Some(Epoch(2)),
+        newest: Epoch(2),
+        has_data: true,
+        wrote_last: true,
+        ..Record::default()
+    };
+    let starts = |outputs: &[Output]| matches!(op(outputs), Some((_, Op::Start)));
+    let reboot = || {
+        let mut b = Harness::unconnected(EngineKind::Mysql, record.clone(), &state);
+        let found = b.step(Input::SupervisorUp { nonce: Nonce(NONCE.0 + 1), running: false, armed: None, empty: false });
+        assert!(!starts(&found), "{found:?}");
+        b
+    };
+    let mut replaced = state.clone();
+    let successor = promotion(&state, C, 9, &[A]);
+    assert_eq!(replaced.apply(Command::Appoint(successor)), Applied::Changed);
+    assert!(
+        !starts(&reboot().step(Input::State(Arc::new(replaced.clone())))),
+        "what that one holds is not known before it serves"
+    );
+    assert_eq!(replaced.apply(Command::Serving { member: C, epoch: Epoch(3), phases_ms: BTreeMap::new() }), Applied::Changed);
+    assert!(starts(&reboot().step(Input::State(Arc::new(replaced)))));
+    let mut unreplaced = reboot();
+    unreplaced.now += 3500;
+    assert!(starts(&unreplaced.step(Input::Tick)));
+}
+
+#[test]
+fn supervisor_exit_is_reported_at_once_because_the_server_dies_with_it() {
+    let mut b = promoted();
+    let sent = b.step(Input::SupervisorDown);
+    assert!(sent.iter().any(|output| matches!(output, Output::Notice(notice) if notice.epoch == Epoch(2))), "{sent:?}");
+    assert_eq!(b.member.record().vacated, Epoch(0), "nobody has seen the server's end");
+    let next = b.step(Input::SupervisorUp { nonce: Nonce(NONCE.0 + 1), running: false, armed: None, empty: false });
+    assert_eq!(b.member.record().vacated, Epoch(2), "the next supervisor has: {next:?}");
+}
+
+#[test]
+fn primary_keeps_serving_when_its_supervisor_reconnects() {
+    let mut b = promoted();
+    b.step(Input::SupervisorDown);
+    b.step(Input::SupervisorUp { nonce: NONCE, running: true, armed: None, empty: false });
+    b.now += 500;
+    let renews = b.step(Input::Tick);
+    assert!(
+        renews.iter().any(|output| matches!(output, Output::Renew(renew) if renew.lease_for == Some(Epoch(2)))),
+        "{renews:?}"
+    );
+}
+
+#[test]
+fn promoted_member_steps_down_if_it_gets_no_lease() {
+    let mut b = Harness::start(Record::default(), &serving());
+    b.order(promote(3, Epoch(2)));
+    b.now += 4000;
+    b.step(Input::Tick);
+    assert_eq!(b.member.record().vacated, Epoch(0));
+    b.now += 2000;
+    let outputs = b.step(Input::Tick);
+    assert_eq!(b.member.record().vacated, Epoch(2));
+    let sent = b.sync(&outputs);
+    assert!(sent.iter().any(|output| matches!(output, Output::Notice(notice) if notice.epoch == Epoch(2))), "{sent:?}");
+}

@@ -1,0 +1,437 @@
+//! Standby clusters: no member may ever write before the source server has stopped writes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use regent_core::coordinator::{Coordinator, Input, Output};
+use regent_core::message::{AckedWrites, Answer, FrozenAnswer, Ineligible, Order, Receiver, Renew, Report, Role, ServerStatus};
+use regent_core::settings::Settings;
+use regent_core::state::{
+    Applied, ClusterIdentity, ClusterState, Command, HandedOver, MemberInfo, Phase, PromotionDecision, PromotionReason,
+    Rejection, SyncMode, Tags,
+};
+use regent_core::{EngineKind, Epoch, MemberId};
+
+use crate::support::{A, B, C, at, member_info, position, promotion};
+
+const SOURCE: MemberId = MemberId::SOURCE;
+
+fn standby() -> ClusterState {
+    let members: BTreeMap<MemberId, MemberInfo> = [A, B, C].into_iter().map(|id| (id, member_info(Tags::default()))).collect();
+    let created = ClusterIdentity { name: "t".to_owned(), cluster_id: "t".to_owned(), generation: 1, engine: EngineKind::Mysql };
+    let mut state = ClusterState::default();
+    assert_eq!(state.apply(Command::CreateStandby { created, settings: Settings::fast(), members }), Applied::Changed);
+    state
+}
+
+fn source_fenced(count: u64) -> ClusterState {
+    let mut state = standby();
+    let vacate =
+        Command::Vacate { member: SOURCE, epoch: Epoch(1), reason: "take-over".to_owned(), position: Some(position(count)) };
+    assert_eq!(state.apply(vacate), Applied::Changed);
+    state
+}
+
+/// A report from `from`. It requests no lease, because the source has none.
+fn reported(from: MemberId, count: u64, empty: bool) -> Input {
+    renewed(from, report(from, count, empty))
+}
+
+fn renewed(from: MemberId, report: Report) -> Input {
+    Input::Renew { token: 1, renew: Box::new(Renew { from, incarnation: 1, request: 1, nonce: None, lease_for: None, report }) }
+}
+
+fn report(from: MemberId, count: u64, empty: bool) -> Report {
+    Report {
+        server: if empty { ServerStatus::Stopped } else { ServerStatus::Running },
+        role: if from == SOURCE {
+            Role::Primary
+        } else if empty {
+            Role::Detached
+        } else {
+            Role::Replica
+        },
+        epoch: Epoch(1),
+        position: (!empty).then(|| position(count)),
+        receiver: (from != SOURCE && !empty).then_some(Receiver { connected: true, silent_ms: 0, receives: false }),
+        empty,
+        ..Report::default()
+    }
+}
+
+/// Requests a forced cutover, and returns the coordinator, the state and the outputs. `heard_ms` is how long ago the members
+/// heard from the source, or `None` if they are disconnected.
+fn force_cutover(
+    mut state: ClusterState,
+    source: Option<ServerStatus>,
+    heard_ms: Option<u64>,
+) -> (Coordinator, ClusterState, Vec<Output>) {
+    let mut coordinator = Coordinator::new(A, 1, Arc::new(state.clone()), at(0));
+    for id in [A, B, C] {
+        let silent_ms = heard_ms.unwrap_or_default();
+        let receiver = Some(Receiver { connected: heard_ms.is_some(), silent_ms, receives: false });
+        coordinator.step(at(1), renewed(id, Report { receiver, ..report(id, 8, false) }));
+    }
+    if let Some(server) = source {
+        coordinator.step(at(1), renewed(SOURCE, Report { server, ..report(SOURCE, 9, false) }));
+    }
+    let request = Command::RequestSwitchover { epoch: state.epoch, to: None, allow_data_loss: true, reason: "lost".to_owned() };
+    assert_eq!(state.apply(request), Applied::Changed);
+    let outputs = coordinator.step(at(2), Input::State(Arc::new(state.clone())));
+    (coordinator, state, outputs)
+}
+
+fn frozen(ballot: regent_core::Ballot, epoch: Epoch, count: u64) -> Option<Answer> {
+    Some(Answer::Frozen(Box::new(FrozenAnswer {
+        ballot,
+        epoch,
+        position: position(count),
+        origin: String::new(),
+        unfit: None,
+        memory: AckedWrites::Whole,
+        received: None,
+        life: None,
+        lives: None,
+        lease_request: None,
+    })))
+}
+
+fn orders(outputs: &[Output]) -> Vec<(MemberId, Order)> {
+    let order = |output: &Output| match output {
+        Output::Send { to, order } => Some((*to, order.clone())),
+        _ => None,
+    };
+    outputs.iter().filter_map(order).collect()
+}
+
+fn proposed(outputs: &[Output]) -> Option<(u64, Command)> {
+    outputs.iter().find_map(|output| match output {
+        Output::Propose { id, proposal } => Some((*id, (**proposal).clone())),
+        _ => None,
+    })
+}
+
+#[test]
+fn no_member_is_promoted_while_the_source_may_write() {
+    let mut state = standby();
+    let refused = state.apply(Command::Appoint(promotion(&state, A, 9, &[B])));
+    assert!(matches!(refused, Applied::Rejected(Rejection::UnsafeSync(_))), "{refused}");
+    assert!(state.is_standby() && state.sync.mode == SyncMode::Outside);
+}
+
+#[test]
+fn cutover_candidate_must_have_the_final_position_of_the_source() {
+    let mut state = source_fenced(9);
+    let refused = state.apply(Command::Appoint(promotion(&state, A, 8, &[B])));
+    assert!(matches!(refused, Applied::Rejected(Rejection::BelowFloor(_))), "{refused}");
+    assert_eq!(state.apply(Command::Appoint(promotion(&state, A, 9, &[B, C]))), Applied::Changed);
+    assert_eq!((state.sync.mode, state.sync.required_acks, state.epoch), (SyncMode::Sync, 1, Epoch(2)));
+}
+
+#[test]
+fn promotion_decided_for_an_abandoned_cutover_is_rejected() {
+    let mut state = source_fenced(9);
+    let late = promotion(&state, A, 9, &[B]);
+    let rollback = PromotionDecision { member: SOURCE, ..promotion(&state, A, 9, &[]) };
+    assert_eq!(state.apply(Command::Appoint(rollback)), Applied::Changed);
+    assert!(matches!(state.apply(Command::Appoint(late)), Applied::Rejected(Rejection::StaleEpoch { .. })));
+    let again = state.apply(Command::Appoint(promotion(&state, A, 9, &[B])));
+    assert!(matches!(again, Applied::Rejected(Rejection::UnsafeSync(_))), "{again}");
+}
+
+#[test]
+fn cluster_with_its_own_primary_never_promotes_an_external_server() {
+    let mut state = crate::support::serving();
+    let rollback = PromotionDecision { member: SOURCE, ..promotion(&state, A, 9, &[]) };
+    assert!(matches!(state.apply(Command::Appoint(rollback)), Applied::Rejected(Rejection::NoSuchMember(_))));
+}
+
+#[test]
+fn unreachable_source_never_triggers_a_failover() {
+    let mut coordinator = Coordinator::new(A, 1, Arc::new(standby()), at(0));
+    for now in (0..60_000).step_by(100) {
+        for id in [A, B, C] {
+            let outputs = coordinator.step(at(now), reported(id, 9, false));
+            assert!(proposed(&outputs).is_none(), "{outputs:?}");
+            let forbidden = |order: &(MemberId, Order)| {
+                matches!(order.1, Order::Promote { .. } | Order::Freeze { .. } | Order::Initialise { .. })
+            };
+            assert!(!orders(&outputs).iter().any(|order| forbidden(order) && order.0 != SOURCE), "{outputs:?}");
+        }
+    }
+}
+
+#[test]
+fn first_member_clones_the_source_and_the_others_clone_the_first() {
+    let mut coordinator = Coordinator::new(A, 1, Arc::new(standby()), at(0));
+    let donors = |outputs: &[Output]| -> Vec<(MemberId, Option<MemberId>)> {
+        let follow = |(to, order): (MemberId, Order)| match order {
+            Order::Follow { donor, .. } => Some((to, donor)),
+            _ => None,
+        };
+        orders(outputs).into_iter().filter_map(follow).collect()
+    };
+    let mut all = Vec::new();
+    for id in [A, B, C, SOURCE] {
+        all.extend(donors(&coordinator.step(at(1), reported(id, 9, id != SOURCE))));
+    }
+    assert_eq!(all, [(A, None)], "one at a time");
+    let mut all = donors(&coordinator.step(at(2), reported(A, 9, false)));
+    all.extend(donors(&coordinator.step(at(3), reported(B, 9, true))));
+    assert_eq!(all, [(B, Some(A)), (C, Some(A))]);
+}
+
+#[test]
+fn cutover_promotes_a_caught_up_member_or_rolls_back_on_timeout() {
+    for count in [9, 8] {
+        let mut state = standby();
+        let mut coordinator = Coordinator::new(A, 1, Arc::new(state.clone()), at(0));
+        for id in [A, B, C, SOURCE] {
+            coordinator.step(at(1), reported(id, 9, false));
+        }
+        let request =
+            Command::RequestSwitchover { epoch: Epoch(1), to: None, allow_data_loss: false, reason: "asked".to_owned() };
+        assert_eq!(state.apply(request), Applied::Changed);
+        let initial = orders(&coordinator.step(at(2), Input::State(Arc::new(state.clone()))));
+        let [(SOURCE, Order::Demote { ballot, epoch })] = initial.as_slice() else { panic!("{initial:?}") };
+        let position = position(9);
+        let vacate =
+            Command::Vacate { member: SOURCE, epoch: *epoch, reason: "take-over".to_owned(), position: Some(position.clone()) };
+        assert_eq!(state.apply(vacate), Applied::Changed);
+        assert!(orders(&coordinator.step(at(3), Input::State(Arc::new(state.clone())))).is_empty());
+        let answer = Some(Answer::Vacated { epoch: *epoch, position: Some(position.clone()) });
+        let sent = orders(&coordinator.step(at(4), Input::Answered { from: SOURCE, ballot: *ballot, answer }));
+        let reaches = |order: &Order| matches!(order, Order::Freeze { reach: Some(reach), .. } if *reach == position);
+        assert!(sent.len() == 3 && sent.iter().all(|(_, order)| reaches(order)), "{sent:?}");
+        let mut last = Vec::new();
+        for from in [A, B, C] {
+            last = coordinator.step(at(5), Input::Answered { from, ballot: *ballot, answer: frozen(*ballot, *epoch, count) });
+        }
+        if count < 9 {
+            assert!(proposed(&last).is_none());
+            last = coordinator.step(at(7000), Input::Tick { wall_ms: 0 });
+        }
+        let Some((_, Command::Appoint(decision))) = proposed(&last) else { panic!("{last:?}") };
+        let expected = if count == 9 { A } else { SOURCE };
+        assert_eq!(decision.member, expected);
+        assert_eq!(state.apply(Command::Appoint(decision)), Applied::Changed);
+        assert_eq!(state.primary.as_ref().map(|primary| primary.phase.clone()), Some(Phase::Appointed));
+    }
+}
+
+#[test]
+fn cutover_is_blocked_until_the_operator_has_fenced_the_source() {
+    let obstacle = |problem: &str| {
+        let mut coordinator = Coordinator::new(A, 1, Arc::new(standby()), at(0));
+        for id in [A, B, C] {
+            coordinator.step(at(1), reported(id, 9, false));
+        }
+        coordinator.step(at(1), renewed(SOURCE, Report { trouble: problem.to_owned(), ..report(SOURCE, 9, false) }));
+        coordinator.switchover_obstacle(at(2), None)
+    };
+    assert_eq!(obstacle("close it").as_deref(), Some("close it"));
+    assert_eq!(obstacle(""), None);
+}
+
+#[test]
+fn forced_cutover_requires_that_the_source_shows_no_sign_of_life() {
+    use ServerStatus::{Running, Stopped, Unhealthy, Unknown};
+    let freezes = |source, heard_ms| {
+        let (_, _, outputs) = force_cutover(standby(), source, heard_ms);
+        orders(&outputs).iter().any(|(_, order)| matches!(order, Order::Freeze { .. }))
+    };
+    assert!(freezes(Some(Stopped), None));
+    assert!(freezes(Some(Stopped), Some(6000)), "a connection to a machine that has failed stays for long");
+    for (source, heard_ms) in
+        [(None, None), (Some(Unknown), None), (Some(Unhealthy), None), (Some(Running), None), (Some(Stopped), Some(1000))]
+    {
+        assert!(!freezes(source, heard_ms), "{source:?}, heard: {heard_ms:?}");
+    }
+}
+
+#[test]
+fn source_that_died_during_a_cutover_can_be_declared_lost() {
+    let mut state = source_fenced(9);
+    let rollback = PromotionDecision { member: SOURCE, ..promotion(&state, A, 9, &[]) };
+    assert_eq!(state.apply(Command::Appoint(rollback)), Applied::Changed);
+    // Once after a rollback to the source, and once while it is fenced. No member has its final position.
+    for state in [state, source_fenced(9)] {
+        let (mut coordinator, mut state, outputs) = force_cutover(state, Some(ServerStatus::Stopped), None);
+        let sent = orders(&outputs);
+        let Some((_, Order::Freeze { ballot, epoch, reach: None, .. })) = sent.first() else { panic!("{sent:?}") };
+        let mut last = Vec::new();
+        for from in [A, B, C] {
+            last = coordinator.step(at(5), Input::Answered { from, ballot: *ballot, answer: frozen(*ballot, *epoch, 8) });
+        }
+        let Some((_, Command::Appoint(decision))) = proposed(&last) else { panic!("{last:?}") };
+        assert!(decision.forced && !decision.member.is_source());
+        assert_eq!(state.apply(Command::Appoint(decision)), Applied::Changed);
+        assert!(state.is_source_lost(), "it is closed when it comes back");
+    }
+}
+
+#[test]
+fn forced_cutover_waits_for_the_most_advanced_member_to_apply() {
+    let (mut coordinator, _, outputs) = force_cutover(standby(), Some(ServerStatus::Stopped), None);
+    let Some((_, Order::Freeze { ballot, epoch, .. })) = orders(&outputs).pop() else { panic!("{outputs:?}") };
+    let applies = || Some(Ineligible::Applies);
+    let replies = [(5, A, 8, None), (5, B, 9, applies()), (5, C, 8, None), (600, B, 9, applies()), (700, B, 9, None)];
+    let selected = replies.map(|(ms, from, count, unfit)| {
+        let frozen = FrozenAnswer { epoch, position: position(count), unfit, ..crate::support::frozen(ballot) };
+        match proposed(
+            &coordinator.step(at(ms), Input::Answered { from, ballot, answer: Some(Answer::Frozen(Box::new(frozen))) }),
+        ) {
+            Some((_, Command::Appoint(decision))) => Some(decision.member),
+            _ => None,
+        }
+    });
+    assert_eq!(selected, [None, None, None, None, Some(B)]);
+}
+
+/// The primary site hands over once its replicas have all writes. A rollback resumes at the same position.
+#[test]
+fn write_authority_is_handed_over_only_after_local_writes_have_stopped() {
+    let mut state = crate::support::serving();
+    let successor = || "b".to_owned();
+    let transfer = |number| HandedOver { heir: successor(), held: position(number) };
+    let hand_over_at = |state: &ClusterState, number| Command::HandOver {
+        epoch: state.epoch,
+        to: transfer(number),
+        at_ms: 0,
+        phases_ms: BTreeMap::new(),
+    };
+    let early = hand_over_at(&state, 9);
+    assert!(matches!(state.apply(early), Applied::Rejected(Rejection::UnsafeSync(_))), "the primary writes");
+    assert_eq!(state.apply(Command::RequestHandOver { epoch: state.epoch, heir: successor() }), Applied::Changed);
+
+    let mut coordinator = Coordinator::new(B, 1, Arc::new(state.clone()), at(0));
+    let report_of = |id: MemberId, state: &ClusterState| {
+        let role = if id == A { Role::Primary } else { Role::Replica };
+        renewed(id, Report { role, epoch: state.epoch, ..report(id, 9, false) })
+    };
+    let mut initial = Vec::new();
+    for id in [A, B, C] {
+        initial.extend(orders(&coordinator.step(at(1), report_of(id, &state))));
+    }
+    let Some((A, Order::Demote { ballot, epoch })) =
+        initial.iter().find(|(_, order)| matches!(order, Order::Demote { .. })).cloned()
+    else {
+        panic!("{initial:?}")
+    };
+    let answer = Some(Answer::Vacated { epoch, position: Some(position(9)) });
+    let mut last = coordinator.step(at(2), Input::Answered { from: A, ballot, answer });
+    for from in [B, C] {
+        last.extend(coordinator.step(at(3), Input::Answered { from, ballot, answer: frozen(ballot, epoch, 9) }));
+    }
+    let Some((_, vacate @ Command::Vacate { member: A, .. })) = proposed(&last) else { panic!("{last:?}") };
+    assert_eq!(state.apply(vacate), Applied::Changed);
+    let last = coordinator.step(at(4), Input::State(Arc::new(state.clone())));
+    let Some((_, command @ Command::HandOver { .. })) = proposed(&last) else { panic!("{last:?}") };
+    assert_eq!(state.apply(command), Applied::Changed);
+    assert!(state.is_standby() && state.sync.mode == SyncMode::Outside);
+    assert!(matches!(state.apply(Command::Appoint(promotion(&state, A, 9, &[B]))), Applied::Rejected(_)));
+
+    // A repeated hand-over starts another epoch, which voids requests for the previous one.
+    let before = state.epoch;
+    let again = hand_over_at(&state, 9);
+    assert_eq!(state.apply(again), Applied::Changed);
+    let rollback = |epoch| Command::Vacate { member: SOURCE, epoch, reason: String::new(), position: Some(position(9)) };
+    assert!(matches!(state.apply(rollback(before)), Applied::Rejected(Rejection::StaleEpoch { .. })));
+    assert_eq!(state.apply(rollback(state.epoch)), Applied::Changed);
+    let too_late = hand_over_at(&state, 9);
+    assert!(matches!(state.apply(too_late), Applied::Rejected(_)), "somebody here is about to serve");
+    assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 9, &[A, C]))), Applied::Changed);
+}
+
+fn declare_lost(state: &mut ClusterState) {
+    let forced = PromotionDecision { forced: true, reason: PromotionReason::Forced, ..promotion(state, A, 9, &[B]) };
+    assert_eq!(state.apply(Command::Appoint(forced)), Applied::Changed);
+    assert!(state.is_source_lost());
+}
+
+fn hand_over(state: &mut ClusterState) {
+    let (epoch, held) = (state.epoch, position(9));
+    let member = state.primary.as_ref().expect("a primary").member;
+    let vacate = Command::Vacate { member, epoch, reason: String::new(), position: Some(held.clone()) };
+    assert_eq!(state.apply(vacate), Applied::Changed);
+    let to = HandedOver { heir: "b".to_owned(), held };
+    assert_eq!(state.apply(Command::HandOver { epoch, to, at_ms: 0, phases_ms: BTreeMap::new() }), Applied::Changed);
+}
+
+fn is_handed_over(state: &ClusterState) -> bool {
+    state.primary.as_ref().is_some_and(|primary| primary.handed_over.is_some())
+}
+
+/// Otherwise it would fence the other site after that site's own cutover, and newer writes would be lost.
+#[test]
+fn lost_site_is_fenced_once_per_loss() {
+    let mut state = standby();
+    declare_lost(&mut state);
+    let late = Command::Settle { epoch: Epoch(state.epoch.0 - 1) };
+    assert!(matches!(state.apply(late), Applied::Rejected(Rejection::StaleEpoch { .. })));
+    assert_eq!(state.apply(Command::Settle { epoch: state.epoch }), Applied::Changed);
+    assert!(!state.is_source_lost());
+    assert_eq!(state.apply(Command::Appoint(promotion(&state, B, 9, &[A, C]))), Applied::Changed);
+    assert!(!state.is_source_lost(), "a failover is no loss of a site");
+    hand_over(&mut state);
+    declare_lost(&mut state);
+}
+
+#[test]
+fn hand_over_is_remembered_until_the_successor_serves() {
+    let mut state = crate::support::serving();
+    hand_over(&mut state);
+    let (epoch, reason) = (state.epoch, String::new());
+    assert_eq!(state.apply(Command::Vacate { member: SOURCE, epoch, reason, position: Some(position(9)) }), Applied::Changed);
+    let rollback = PromotionDecision { member: SOURCE, ..promotion(&state, A, 9, &[]) };
+    assert_eq!(state.apply(Command::Appoint(rollback)), Applied::Changed);
+    assert!(state.is_standby() && is_handed_over(&state), "it can be given back still");
+    assert_eq!(state.apply(Command::Settle { epoch: state.epoch }), Applied::Changed);
+    assert!(state.is_standby() && !is_handed_over(&state));
+    assert_eq!(state.apply(Command::Settle { epoch: state.epoch }), Applied::Unchanged);
+}
+
+/// Under any sequence of commands, a member is promoted only after the source has stopped, and only with its final position.
+#[test]
+fn no_command_sequence_promotes_a_member_while_the_source_may_write() {
+    let mut random = 7_u64;
+    let mut draw = |below: u64| {
+        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (random >> 33) % below
+    };
+    let (mut cutovers, mut rollbacks) = (0, 0);
+    for _ in 0..2000 {
+        let mut state = standby();
+        for _ in 0..30 {
+            let last = match state.primary.as_ref().map(|primary| &primary.phase) {
+                Some(Phase::Vacated { position, .. }) => position.clone(),
+                _ => None,
+            };
+            let epoch = Epoch(state.epoch.0.saturating_sub(draw(2)));
+            let member = MemberId(draw(4));
+            let count = draw(12);
+            let command = match draw(7) {
+                0 | 1 => Command::Appoint(PromotionDecision { epoch, ..promotion(&state, member, count, &[B]) }),
+                2 => Command::Vacate { member, epoch, reason: String::new(), position: (count > 3).then(|| position(count)) },
+                3 => Command::Serving { member, epoch, phases_ms: BTreeMap::new() },
+                4 => Command::RemoveMember { id: member },
+                5 => Command::RequestSwitchover { epoch, to: None, allow_data_loss: false, reason: String::new() },
+                _ if draw(9) == 0 => Command::GoOnAlone { member: A },
+                _ => Command::Pause { paused: count > 5 },
+            };
+            let changed = state.apply(command.clone()) == Applied::Changed;
+            if let Command::Appoint(new) = command
+                && changed
+            {
+                rollbacks += u32::from(new.member.is_source());
+                if !new.member.is_source() {
+                    assert!(last.is_some_and(|last| new.floor.contains(&last)), "{} beside the server outside", new.member);
+                    cutovers += 1;
+                    break;
+                }
+            }
+            assert!(state.is_standby());
+        }
+    }
+    assert!(cutovers > 100 && rollbacks > 100, "{cutovers} take-overs, {rollbacks} given back");
+}

@@ -1,0 +1,67 @@
+//! Warns about edits to configuration files mounted into a pod. They apply only once, when its server is adopted.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use regent_core::EngineKind;
+use regent_node::config::Config;
+use regent_sys::file::write_private;
+use regent_sys::fs;
+
+use super::inspection_server::command_of;
+
+/// The options at the last check. Not in the agent's directory, which the server's user may be unable to access by then.
+const FILE: &str = "mounted-settings";
+
+/// Options that were added or changed since the last check. Empty on the first check. Used only for a warning.
+pub(super) fn changed_options(config: &Config) -> Vec<String> {
+    let Some(now) = read_options(config) else { return Vec::new() };
+    let path = config.exchange().join(FILE);
+    let before = fs::read_to_string(&path).ok();
+    if before.as_ref() != Some(&now)
+        && let Err(error) = fs::create_dir_all(config.exchange()).and_then(|()| write_private(&path, now.as_bytes()))
+    {
+        println!("Cannot record the contents of mounted configuration files in {}: {error}", path.display());
+    }
+    before.map_or_else(Vec::new, |before| added(&before, &now))
+}
+
+/// The output of the server's `--print-defaults`. `None` for PostgreSQL.
+pub(super) fn read_options(config: &Config) -> Option<String> {
+    let argv = command_of(config).ok().filter(|_| config.engine != EngineKind::Postgres)?;
+    let (binary, args) = argv.split_first()?;
+    // `--print-defaults` must come first, except for these.
+    let files = args.iter().take_while(|word| word.starts_with("--defaults"));
+    let output = Command::new(binary).args(files).arg("--print-defaults").output().ok()?;
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    output.status.success().then(|| text.lines().skip(1).collect::<Vec<_>>().join(" "))
+}
+
+fn added(before: &str, now: &str) -> Vec<String> {
+    let options = |text: &str| -> BTreeSet<String> {
+        let words = text.trim().split(" --").map(|word| word.trim().trim_start_matches("--").to_owned());
+        words.filter(|word| !word.is_empty()).collect()
+    };
+    options(now).difference(&options(before)).map(|option| redact(option)).collect()
+}
+
+/// Hides passwords from readers of Kubernetes Events.
+fn redact(option: &str) -> String {
+    match option.split_once('=') {
+        Some((name, _)) if name.contains("password") || name.contains("auth") => format!("{name}=…"),
+        _ => option.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_new_options_are_reported() {
+        let before = "--sql-mode=ANSI --max_connections=77 --init-connect=SET a = 1 ";
+        assert_eq!(added(before, before), Vec::<String>::new());
+        assert_eq!(added(before, "--max_connections=99 --init-connect=SET a = 1"), ["max_connections=99"]);
+        assert_eq!(added("", "--report-password=x"), ["report-password=…"]);
+    }
+}

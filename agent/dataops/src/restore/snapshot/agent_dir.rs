@@ -1,0 +1,85 @@
+//! Replaces the agent directory on a volume created from a snapshot. Blocks.
+//!
+//! The directory holds the source cluster's state, which does not apply here, and another user may own it. It is moved aside as a
+//! whole, once, before anything needs the new one.
+//!
+//! ```text
+//!   regent-agent ─► regent-agent.ID (then removed, as far as this user owns it)
+//!   regent-agent.new, with the file `copied` ─► regent-agent
+//! ```
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use anyhow::Context as _;
+use regent_node::pod::ownership::SNAPSHOT_ID_FILE;
+use regent_node::state::snapshot_marks;
+use regent_sys::file::with_suffix;
+use regent_sys::fs;
+
+use crate::restore::rollback;
+
+/// Resets `agent_dir`, unless that was done already or `data` is not a fresh copy of snapshot `id`.
+///
+/// # Errors
+/// This user cannot modify the volume. The call can be retried.
+pub(super) fn reset(agent_dir: &Path, data: &Path, id: &str) -> anyhow::Result<()> {
+    let is_new = fs::read_to_string(agent_dir.join(SNAPSHOT_ID_FILE)).is_ok_and(|stored| stored == id);
+    if is_new || !snapshot_marks::is_from_snapshot(data, id) {
+        println!("Nothing to do: the agent's directory belongs to this cluster.");
+        return Ok(());
+    }
+    let (old, new) = (with_suffix(agent_dir, &format!(".{id}")), with_suffix(agent_dir, ".new"));
+    if old.exists() {
+        // An attempt was interrupted, and an empty directory may have been created since.
+        rollback::remove(agent_dir)?;
+    } else {
+        let moved =
+            fs::rename(agent_dir, &old).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) });
+        moved.with_context(|| format!("cannot put {} aside", agent_dir.display()))?;
+    }
+    rollback::remove(&new)?;
+    create(&new, id)
+        .and_then(|()| fs::rename(&new, agent_dir))
+        .with_context(|| format!("cannot create {}", agent_dir.display()))?;
+    // Another user's private files remain until that user runs `regent folder`.
+    if fs::remove_dir_all(&old).is_err_and(|error| error.kind() != ErrorKind::NotFound) {
+        println!("{} belongs to another user, who may remove it.", old.display());
+    }
+    println!("Reset the agent's directory.");
+    Ok(())
+}
+
+fn create(agent_dir: &Path, id: &str) -> io::Result<()> {
+    fs::create_dir(agent_dir)?;
+    fs::write(agent_dir.join(SNAPSHOT_ID_FILE), id)?;
+    fs::open(agent_dir.join(SNAPSHOT_ID_FILE))?.sync_all()?;
+    fs::open(agent_dir)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use regent_node::state::snapshot_marks::FILES;
+
+    use super::*;
+
+    #[test]
+    fn source_clusters_agent_directory_is_reset_only_once() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (data, agent_dir) = (dir.path().join("data"), dir.path().join("regent-agent"));
+        fs::create_dir_all(&data).expect("made");
+        fs::create_dir_all(agent_dir.join("raft")).expect("made");
+        reset(&agent_dir, &data, "a").expect("no copy");
+        assert!(agent_dir.join("raft").exists());
+        let mark = r#"{"id":"a","count":3,"at_ms":1,"cluster":"shop","founding":"f","version":"17.6","held":null}"#;
+        fs::write(data.join(FILES[0]), mark).expect("written");
+        // Interrupted after the first step.
+        fs::rename(&agent_dir, dir.path().join("regent-agent.a")).expect("put aside");
+        fs::create_dir(&agent_dir).expect("made by somebody");
+        reset(&agent_dir, &data, "a").expect("renewed");
+        assert!(!agent_dir.join("raft").exists() && !dir.path().join("regent-agent.a").exists());
+        fs::write(agent_dir.join("founding"), "nonce").expect("written");
+        reset(&agent_dir, &data, "a").expect("nothing to do");
+        assert!(agent_dir.join("founding").exists());
+    }
+}

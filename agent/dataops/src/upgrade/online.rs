@@ -1,0 +1,145 @@
+//! Major upgrade of a running member, in a pod with the binaries of both versions. The agent triggers each step.
+//!
+//! ```text
+//!   rehearse   clone the server ─► upgrade, read ─► remove the clone, record the duration
+//!   begin      copy the files while the server accepts writes
+//!   end        server stopped: copy the changed files ─► upgrade ─► <data>.restored, which the member swaps in
+//! ```
+
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use regent_archive::Agent;
+use regent_core::backup::{Rehearsal, UpgradeStep};
+use regent_core::{MemberId, Reason};
+use regent_node::config::Config;
+use regent_node::state::backup_status::{REHEARSAL, rehearsal};
+use regent_node::{clock, disk_reserve};
+use regent_sys::file::write_shared;
+use regent_sys::fs;
+
+use super::workspace::{self, Workspace};
+use crate::postgres_binaries::BinaryDirs;
+use crate::restore;
+
+/// Bytes that servers write during the upgrade, on top of the copy.
+const HEADROOM: u64 = 512 << 20;
+const MAX_ERROR_CHARS: usize = 2000;
+
+/// Runs one step. A dry run only checks it. A failure leaves the data unchanged.
+pub(crate) async fn run_step(config: &Config, step: UpgradeStep, dry_run: bool) -> anyhow::Result<()> {
+    let (binaries, [from, to]) = BinaryDirs::in_pod(config)?;
+    let me = own_id(config).await?;
+    let work = Workspace::resume(config, me, &binaries)?;
+    if step == UpgradeStep::End {
+        return finish(&work).await;
+    }
+    restore::check_preconditions(config)?;
+    work.check_dirs_free()?;
+    if !dry_run {
+        // Free the space that an interrupted run may still use.
+        restore::discard(config, me).await?;
+        work.await_stale_servers().await?;
+        work.clear()?;
+    }
+    check_space(work.data())?;
+    let last = rehearsal(config.exchange()).filter(|last| (last.from, last.to) == (from, to));
+    if step == UpgradeStep::Begin {
+        let last = last.with_context(|| {
+            format!("the upgrade to PostgreSQL {to} was not rehearsed here: run `regentctl upgrade --rehearse` first")
+        })?;
+        ensure!(last.error.is_empty(), "the rehearsal failed: {}", last.error);
+        println!("Upgrade from PostgreSQL {from} to {to}: about {} s without writes, based on the rehearsal.", last.seconds);
+    } else {
+        println!("Upgrade from PostgreSQL {from} to {to} on a copy; the cluster stays available.");
+    }
+    if dry_run {
+        println!("Nothing was changed: this was a dry run.");
+        return Ok(());
+    }
+    work.claim()?;
+    if step == UpgradeStep::Begin {
+        return work.precopy().or_else(|error| work.clear().and(Err(error)));
+    }
+    let rehearsed = rehearse(&work).await;
+    let error: String =
+        rehearsed.as_ref().err().map(|error| format!("{error:#}").chars().take(MAX_ERROR_CHARS).collect()).unwrap_or_default();
+    let report = Rehearsal { from, to, seconds: *rehearsed.as_ref().unwrap_or(&0), at_ms: clock::wall_ms(), error };
+    write_shared(&config.exchange().join(REHEARSAL), &serde_json::to_vec(&report)?)
+        .context("cannot record the rehearsal result")?;
+    let seconds = rehearsed?;
+    println!("The data can be upgraded: about {seconds} s without writes.");
+    Ok(())
+}
+
+/// Queries the agent, because this process may have no access to the agent's directory.
+async fn own_id(config: &Config) -> anyhow::Result<MemberId> {
+    let view = Agent::new(config.listen.host, config.listen.api)?.cluster().await?;
+    let me = view.named(&config.member.name).map(|member| member.id);
+    me.context("this member has not joined its cluster yet")
+}
+
+/// Removes the leftovers of an abandoned upgrade.
+pub(crate) async fn discard(config: &Config, me: MemberId) -> anyhow::Result<()> {
+    let data = &config.database.as_ref().context("a witness has no database")?.data_dir;
+    workspace::await_stale_servers(config, me, data).await?;
+    workspace::clear(data)
+}
+
+/// Requires space for one copy of the data. The upgraded directory shares most files with that copy.
+fn check_space(data: &Path) -> anyhow::Result<()> {
+    let free = disk_reserve::free(data).with_context(|| format!("cannot measure the volume of {}", data.display()))?;
+    let needed = regent_supervisor::used_bytes(data)? + HEADROOM;
+    ensure!(
+        free >= needed,
+        Reason::NotEnoughSpace.tag(format!(
+            "the volume has {} MiB free, and a copy of the data needs {} MiB",
+            free >> 20,
+            needed >> 20
+        ))
+    );
+    Ok(())
+}
+
+/// Returns the expected write downtime in seconds.
+async fn rehearse(work: &Workspace<'_>) -> anyhow::Result<u64> {
+    let result = async {
+        work.copy_running_server().await?;
+        work.upgrade(true).await
+    };
+    let result = result.await;
+    work.clear()?;
+    Ok(result?.as_secs() + 1)
+}
+
+async fn finish(work: &Workspace<'_>) -> anyhow::Result<()> {
+    let data = work.data();
+    // The agent leaves an empty pid file once the server has exited, cleanly or not. It is consumed, so a repeat fails.
+    let lock = data.join("postmaster.pid");
+    let has_ended = fs::metadata(&lock).is_ok_and(|lock| lock.len() == 0);
+    ensure!(has_ended, "the server is running, or an earlier upgrade was interrupted: retry");
+    fs::remove_file(&lock).with_context(|| format!("cannot remove {}", lock.display()))?;
+    // Every start writes `pg_control` first. A copy taken while a server runs would be inconsistent.
+    let last_start = || fs::metadata(data.join("global/pg_control")).and_then(|control| control.modified());
+    let stopped = last_start().context("cannot inspect the data")?;
+    work.await_stale_servers().await?;
+    let result = async {
+        work.finish_copy()?;
+        ensure!(last_start()? == stopped, "the server was started while its data were copied");
+        work.upgrade(false).await
+    };
+    let took = match result.await {
+        Ok(took) => took,
+        Err(error) => {
+            work.clear()?;
+            return Err(error);
+        }
+    };
+    work.move_result_to(&restore::ready_dir(data))?;
+    fs::open(data.parent().unwrap_or_else(|| Path::new("/")))?.sync_all()?;
+    if let Err(error) = work.clear() {
+        println!("Temporary files remain next to the data until the next upgrade: {error:#}");
+    }
+    println!("Upgraded in {:.1} s.", took.as_secs_f64());
+    Ok(())
+}

@@ -1,0 +1,58 @@
+//! Variables that the server reports as changed at runtime. MySQL also reports that once any session has set its own value, and
+//! then forgets that a file set the variable. Regent's sessions ([`crate::mysql_family::setup`]) and most drivers cause this.
+
+use regent_core::EngineKind;
+
+/// Options that Regent's sessions set, with the server's defaults.
+const DEFAULTS: [(&str, &str); 12] = [
+    ("autocommit", "ON"),
+    ("completion_type", "NO_CHAIN"),
+    ("default_storage_engine", "InnoDB"),
+    ("group_concat_max_len", "1024"),
+    ("innodb_lock_wait_timeout", "50"),
+    ("interactive_timeout", "28800"),
+    ("lc_messages", "en_US"),
+    ("lock_wait_timeout", "31536000"),
+    ("max_execution_time", "0"),
+    ("net_read_timeout", "30"),
+    ("net_write_timeout", "60"),
+    ("wait_timeout", "28800"),
+];
+
+/// Session variables that an option file cannot set.
+const NOT_OPTIONS: [&str; 11] = [
+    "character_set_database",
+    "collation_database",
+    "profiling",
+    "sql_auto_is_null",
+    "sql_big_selects",
+    "sql_notes",
+    "sql_quote_show_create",
+    "sql_safe_updates",
+    "sql_select_limit",
+    "sql_warnings",
+    "unique_checks",
+];
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum RuntimeChange {
+    /// Needs no option.
+    Ignored,
+    /// An option file may have set it, so it is carried over under this option name.
+    Kept(String),
+    /// Set globally, until the next restart.
+    Transient,
+}
+
+/// `value` is the global value. `per_session`: the variable also has a session scope.
+pub(super) fn classify(kind: EngineKind, name: &str, value: &str, per_session: bool) -> RuntimeChange {
+    match DEFAULTS.iter().find(|(known, _)| *known == name) {
+        _ if kind != EngineKind::Mysql => RuntimeChange::Transient,
+        Some((_, default)) if *default == value => RuntimeChange::Ignored,
+        Some(_) => RuntimeChange::Kept(name.to_owned()),
+        None if NOT_OPTIONS.contains(&name) => RuntimeChange::Ignored,
+        // It may not be a valid option, and must not prevent the server from starting.
+        None if per_session => RuntimeChange::Kept(format!("loose_{name}")),
+        None => RuntimeChange::Transient,
+    }
+}

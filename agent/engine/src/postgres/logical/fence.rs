@@ -1,0 +1,119 @@
+//! Blocks and unblocks connections to the source's databases. Their owner may do that, it applies to superusers too, and it
+//! survives a restart. Existing sessions continue: the subscriptions' streams, and those for the final queries.
+//!
+//! An agent first opens its session, then confirms the migration state, then ends all other agents' sessions. So an agent that
+//! was replaced without knowing it lacks either the session or the confirmation.
+
+use regent_core::logical::{MigrationRecord, Stage};
+
+use super::super::session::{Call, SessionGuard, literal};
+use super::{CONTROL_DB, LogicalMigration, POLL_INTERVAL, SHORT_TIMEOUT, names};
+use crate::error::{EngineError, Fault};
+
+const IS_AGENT: &str = "application_name = 'regent' AND usename = current_user";
+
+impl LogicalMigration {
+    /// Aborts a cutover attempt permanently, and unfences the source's databases.
+    ///
+    /// # Errors
+    /// The source may still be fenced.
+    pub async fn abort_cutover(&self, state: &MigrationRecord) -> Result<MigrationRecord, EngineError> {
+        let target = self.source(CONTROL_DB);
+        let mut control = target.connect(Call::new("unblock the source server", SHORT_TIMEOUT)).await?;
+        check_system_id(&mut control, state).await?;
+        let opening = self.swap(state, state.with_stage(Stage::Opening)).await?;
+        end_sessions(&mut control, IS_AGENT, &[]).await?;
+        // Without this cluster's slots the fence may be another cluster's, which can cut over only after an operator has dropped
+        // them.
+        if !control
+            .rows(&format!("SELECT FROM pg_replication_slots WHERE starts_with(slot_name, '{}')", self.name))
+            .await?
+            .is_empty()
+        {
+            allow_connections(&mut control, state, true).await?;
+        }
+        self.swap(&opening, state.with_stage(Stage::Following)).await
+    }
+
+    /// The migrated databases that accept connections on the source.
+    ///
+    /// # Errors
+    /// The source cannot be queried, or a different server has its address.
+    pub async fn open_databases(&self, state: &MigrationRecord) -> Result<Vec<String>, EngineError> {
+        let target = self.source(CONTROL_DB);
+        let mut control = target.connect(Call::new("inspect the source server", SHORT_TIMEOUT)).await?;
+        check_system_id(&mut control, state).await?;
+        names(
+            &mut control,
+            &format!("SELECT datname::text AS name FROM pg_database WHERE datallowconn AND {}", is_migrated(state)),
+        )
+        .await
+    }
+}
+
+/// Fences the migrated databases. On return, only the backends with the `exempt` PIDs can write in them.
+pub(super) async fn fence_source(
+    control: &mut SessionGuard<'_>,
+    state: &MigrationRecord,
+    exempt: &[u32],
+) -> Result<(), EngineError> {
+    end_sessions(control, IS_AGENT, exempt).await?;
+    allow_connections(control, state, false).await?;
+    // A login in progress is visible only by its lock on the database.
+    let logins = format!(
+        "SELECT FROM pg_locks WHERE locktype = 'object' AND classid = 'pg_database'::regclass \
+         AND objid IN (SELECT oid FROM pg_database WHERE {})",
+        is_migrated(state)
+    );
+    // Excludes autovacuum, which has no user, and replication streams, which only read.
+    let clients = format!(
+        "{} AND usesysid IS NOT NULL AND pid NOT IN (SELECT pid FROM pg_stat_replication JOIN pg_replication_slots ON active_pid = pid)",
+        is_migrated(state)
+    );
+    loop {
+        let is_last = control.rows(&logins).await?.is_empty();
+        end_sessions(control, &clients, exempt).await?;
+        if is_last {
+            return Ok(());
+        }
+        control.call().pause(POLL_INTERVAL, "logins in progress").await?;
+    }
+}
+
+pub(super) async fn check_system_id(control: &mut SessionGuard<'_>, state: &MigrationRecord) -> Result<(), EngineError> {
+    if control.row("SELECT system_identifier::text AS id FROM pg_control_system()").await?.text("id") == state.system_id {
+        return Ok(());
+    }
+    Err(control.call().error(Fault::Foreign, "a different server now answers at the source's address: correct `move_in.from`"))
+}
+
+/// An SQL condition on `datname`.
+pub(super) fn is_migrated(state: &MigrationRecord) -> String {
+    format!("datname = ANY (ARRAY[{}]::text[])", state.copies.keys().map(|name| literal(name)).collect::<Vec<_>>().join(", "))
+}
+
+/// Changes all migrated databases in one transaction.
+async fn allow_connections(control: &mut SessionGuard<'_>, state: &MigrationRecord, open: bool) -> Result<(), EngineError> {
+    let steps = format!(
+        "SELECT format('ALTER DATABASE %I ALLOW_CONNECTIONS {open}', datname) AS name FROM pg_database WHERE {}",
+        is_migrated(state)
+    );
+    let steps = names(control, &steps).await?;
+    // The change must reach the source's standbys, in case one of them is promoted.
+    control.run(&format!("SET LOCAL synchronous_commit = on; {}", steps.join("; "))).await
+}
+
+/// Terminates the sessions that meet `condition`, and waits until they are gone.
+pub(super) async fn end_sessions(control: &mut SessionGuard<'_>, condition: &str, exempt: &[u32]) -> Result<(), EngineError> {
+    let from =
+        format!("FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND pid <> ALL (ARRAY{exempt:?}::int[]) AND {condition}");
+    loop {
+        let users = names(control, &format!("SELECT DISTINCT usename::text AS name {from}")).await?.join(", ");
+        if users.is_empty() {
+            return Ok(());
+        }
+        let result = control.run(&format!("SELECT pg_terminate_backend(pid) {from}")).await;
+        result.map_err(|error| EngineError { detail: format!("sessions of {users}: {}", error.detail), ..error })?;
+        control.call().pause(POLL_INTERVAL, &format!("the sessions of {users} to end")).await?;
+    }
+}

@@ -1,0 +1,124 @@
+//! The parameters that Regent manages, with their values.
+//!
+//! ```text
+//!   command line              the parameters in this file; they override all other sources
+//!   regent*.conf, auto.conf   the upstream, the sync rule: changed while the server runs, read after the user's
+//!   postgresql.conf           the user's; applies to every parameter that Regent does not manage
+//! ```
+//!
+//! [`regent_core::server_settings`] refuses the same names in the configuration file.
+
+use std::path::Path;
+
+use super::settings::RESERVED_CONNECTIONS;
+use crate::config::Config;
+
+/// The same on every member and in every version.
+const FIXED: &[(&str, &str)] = &[
+    ("unix_socket_permissions", "0777"),
+    ("wal_level", "replica"),
+    ("hot_standby", "on"),
+    ("max_wal_senders", "20"),
+    ("max_replication_slots", "20"),
+    ("wal_log_hints", "on"),
+    ("fsync", "on"),
+    ("full_page_writes", "on"),
+    ("synchronous_commit", "on"),
+    // A former primary that restored its successor's segments from an archive would replay them over its own writes.
+    ("restore_command", ""),
+    // An inherited configuration file may set these, and replicas would then stop early or never catch up.
+    ("primary_slot_name", ""),
+    ("recovery_end_command", ""),
+    ("recovery_min_apply_delay", "0"),
+    ("recovery_target", ""),
+    ("recovery_target_action", "pause"),
+    ("recovery_target_inclusive", "on"),
+    ("recovery_target_lsn", ""),
+    ("recovery_target_name", ""),
+    ("recovery_target_time", ""),
+    ("recovery_target_timeline", "latest"),
+    ("recovery_target_xid", ""),
+    // Startup failures are diagnosed from the server's stderr.
+    ("log_destination", "stderr"),
+    ("log_error_verbosity", "default"),
+    ("logging_collector", "off"),
+    ("lc_messages", "C"),
+    // A backend crash stops the server, which ends the epoch.
+    ("restart_after_crash", "off"),
+    ("password_encryption", "scram-sha-256"),
+    // A promotion may miss its wake-up and sleep this long.
+    ("wal_retrieve_retry_interval", "100ms"),
+    // The stock value, for CDC consumers. Replicas ask for a shorter one when they connect.
+    ("wal_sender_timeout", "60s"),
+    ("wal_receiver_status_interval", "1s"),
+];
+
+/// Version-specific parameters, with the first and last major version that has each. Other versions would not start with them.
+const BY_VERSION: &[(u32, u32, &str, &str)] = &[
+    // A stale trigger file would promote a standby.
+    (0, 15, "promote_trigger_file", ""),
+    // It would change the name of the agent's account.
+    (0, 16, "db_user_namespace", "off"),
+    // They would add to the agent's reserved connections.
+    (16, u32::MAX, "reserved_connections", "0"),
+    // The sync rule is written with `ALTER SYSTEM`.
+    (17, u32::MAX, "allow_alter_system", "on"),
+];
+
+/// All forced parameters for the server's `major` version, which is 0 if unknown.
+pub(super) fn settings(config: &Config, listen: &str, major: u32) -> Vec<(&'static str, String)> {
+    let path = |path: &Path| path.display().to_string();
+    let in_data = |name: &str| path(&config.data_dir.join(name));
+    let mut all = vec![
+        ("data_directory", path(&config.data_dir)),
+        ("config_file", path(&super::settings::main_file(config))),
+        ("hba_file", in_data("pg_hba.conf")),
+        ("ident_file", in_data("pg_ident.conf")),
+        // An empty value would be treated as a file name.
+        ("external_pid_file", path(&config.run_dir.join("postgres.pid"))),
+        ("unix_socket_directories", format!("\"{}\"", path(&config.run_dir))),
+        ("cluster_name", config.cluster.clone()),
+        ("listen_addresses", listen.to_owned()),
+        ("port", config.port.to_string()),
+        ("superuser_reserved_connections", RESERVED_CONNECTIONS.to_string()),
+    ];
+    all.extend(FIXED.iter().map(|(name, value)| (*name, (*value).to_owned())));
+    let supported = BY_VERSION.iter().filter(|(first, last, ..)| major > 0 && (*first..=*last).contains(&major));
+    all.extend(supported.map(|(_, _, name, value)| (*name, (*value).to_owned())));
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use regent_core::{EngineKind, server_settings};
+
+    use super::*;
+    use crate::config::tests::config;
+
+    /// These change at run time, so they are not on the command line but in files that are read after the user's.
+    const IN_FILES: [&str; 3] = ["primary_conninfo", "synchronous_standby_names", "wal_receiver_timeout"];
+
+    #[test]
+    fn refused_and_forced_parameters_match() {
+        let forced: Vec<&str> =
+            [15, 17].iter().flat_map(|major| settings(&config(&[]), "*", *major)).map(|(name, _)| name).collect();
+        let lines = crate::postgres::settings::main_lines(["user".to_owned()]);
+        let overrides: Vec<&String> = lines.iter().skip_while(|line| *line != "user").collect();
+        for name in server_settings::managed_postgres() {
+            let in_file = overrides.iter().any(|line| line.starts_with(&format!("{name} = ")));
+            assert!(forced.contains(&name) || (IN_FILES.contains(&name) && in_file), "{name} is the user's in postgresql.conf");
+        }
+        for name in forced {
+            assert!(server_settings::check(EngineKind::Postgres, name).is_err(), "{name} is overridden and not refused");
+        }
+    }
+
+    #[test]
+    fn version_specific_parameters_are_passed_only_where_supported() {
+        let names = |major| settings(&config(&[]), "*", major).into_iter().map(|(name, _)| name).collect::<Vec<_>>();
+        let has = |major, name| names(major).contains(&name);
+        assert!(has(15, "promote_trigger_file") && !has(16, "promote_trigger_file"));
+        assert!(has(17, "allow_alter_system") && !has(16, "allow_alter_system"));
+        assert!(!has(0, "allow_alter_system") && !has(0, "promote_trigger_file"), "an unknown version gets neither");
+    }
+}

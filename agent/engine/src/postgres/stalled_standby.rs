@@ -1,0 +1,181 @@
+//! Handles a standby that has replayed all its WAL but still accepts no connections.
+//!
+//! The WAL periodically lists the running transactions. That list is incomplete for a transaction with more than 64
+//! subtransactions. A standby that starts from such a record cannot build a snapshot, and waits for a later record, which only a
+//! primary writes:
+//!
+//! ```text
+//!   a primary exists  ──► the standby streams from it, without acknowledging, and opens when that transaction has ended
+//!   no primary        ──► the last writer ends its recovery on its own, since its transactions ended when it stopped
+//! ```
+//!
+//! A normal recovery may take hours and is left alone: both remedies start only when the server repeatedly reports that it waits
+//! for more WAL. Also, a standby that streams before all local WAL is replayed could no longer be compared with its primary.
+
+use std::time::Duration;
+
+use regent_supervisor::protocol::{Rpc, RpcReply, StopMode};
+use tokio::time::Instant;
+
+use super::diagnosis::Diagnosis;
+use super::directory::{request, stop_cleanly};
+use super::session::{Call, Target};
+use super::{Postgres, RunState, settings};
+use crate::error::{EngineError, Fault};
+use crate::host::Host;
+
+const ACTION: &str = "end the recovery";
+
+const START_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the upstream may be unreachable.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(60);
+const SOURCE_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// By then the server has stopped or been killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(70);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Logged every `wal_retrieve_retry_interval` by a server that has replayed all its WAL and receives none.
+const WAITING_FOR_WAL: &str = "waiting for WAL to become available";
+
+/// The number of polls that must find the server waiting, because it may open right after one.
+const MIN_WAIT_POLLS: u32 = 2;
+
+/// Logged once when the server is consistent. It may still refuse connections.
+const CONSISTENT: &str = "consistent recovery state reached";
+
+/// The number of log lines searched. A stuck standby logs the cause more often than it logs refused connections.
+const TAIL_LINES: usize = 6;
+
+/// The upstream has removed the WAL that the standby needs next.
+const RECYCLED: &str = "has already been removed";
+
+/// The upstream lacks an old history file, as a clone may. The second part rules out a lost connection.
+const NO_HISTORY: [&str; 2] = ["could not receive timeline history file", "No such file"];
+
+/// Logged repeatedly by a standby whose history has diverged from its upstream's.
+const DIVERGED: [&str; 3] =
+    ["before current recovery point", "is not a child of database system timeline", "is not in this server's history"];
+
+/// Tracks a standby that accepts no connections yet.
+#[derive(Debug, Default)]
+pub(super) struct StallState {
+    /// The number of polls that found it waiting for WAL.
+    wait_polls: u32,
+    /// The `primary_conninfo` that was written (empty: detached again), and whether the reload was requested.
+    source: Option<(String, bool)>,
+}
+
+impl Postgres {
+    pub(super) async fn unblock_standby(&self, host: &dyn Host, source: Option<(&str, u16)>) -> Result<bool, EngineError> {
+        let RpcReply::Said { words: log_tail } = request(host, Rpc::Listen, REPLY_TIMEOUT).await? else { return Ok(false) };
+        let is_waiting = waits_for_wal(&log_tail);
+        let conninfo = source.map(|(name, port)| self.conninfo(name, port, false)).unwrap_or_default();
+        {
+            let mut state = self.state();
+            let RunState { stall, diagnosis, .. } = &mut *state;
+            match &stall.source {
+                Some((current, true)) if *current == conninfo => {
+                    let Some(line) = divergence_line(&log_tail).filter(|_| source.is_some()) else {
+                        return Ok(source.is_none() && is_waiting);
+                    };
+                    *diagnosis = is_recycled(line).then(|| Diagnosis::Recycled(line.to_owned()));
+                    return Err(EngineError::new("receive", Fault::Diverged, line));
+                }
+                // Stream only once all local WAL is replayed. Unreplayed WAL could not be compared with the primary's history.
+                None => {
+                    stall.wait_polls += u32::from(is_waiting);
+                    if stall.wait_polls < MIN_WAIT_POLLS || source.is_none() {
+                        return Ok(stall.wait_polls >= MIN_WAIT_POLLS);
+                    }
+                }
+                Some(_) => {}
+            }
+            stall.source = Some((conninfo.clone(), false));
+        }
+        request(host, Rpc::Write { files: vec![settings::receive_from(&conninfo)] }, REPLY_TIMEOUT).await?;
+        request(host, Rpc::Reload, REPLY_TIMEOUT).await?;
+        if let Some((name, port)) = source {
+            tracing::info!(
+                from = name,
+                port,
+                "the server accepts no connections until it has received the list of running transactions"
+            );
+        }
+        self.state().stall.source = Some((conninfo, true));
+        Ok(false)
+    }
+
+    /// Completes a start: the server is detached and has replayed all its WAL.
+    pub(super) async fn detach_now(&self, host: &dyn Host, call: Call) -> Result<(), EngineError> {
+        if self.state().stall.source.is_none() {
+            return Ok(());
+        }
+        // Write through the supervisor again, because an abandoned write may still be in progress there.
+        let detach = Rpc::Write { files: vec![settings::receive_from("")] };
+        while let Err(error) = request(host, detach.clone(), REPLY_TIMEOUT).await {
+            call.pause(POLL_INTERVAL, &error.detail).await?;
+        }
+        self.freeze_now(host, None, call).await?;
+        self.state().stall = StallState::default();
+        Ok(())
+    }
+
+    pub(super) async fn end_recovery_now(&self, host: &dyn Host) -> Result<(), EngineError> {
+        request(host, Rpc::Stop { how: StopMode::Fast, kill_after_ms: 60_000 }, STOP_TIMEOUT).await?;
+        self.check_version(host, false).await?;
+        let mut start = settings::recovery_only(&self.config, self.major(), &self.state().min_settings);
+        self.add_cdc_args(&mut start);
+        request(host, Rpc::Start(start), Duration::from_secs(30)).await?;
+        let target = self.control.target().clone();
+        // This may take as long as any start: the server replays WAL and writes a checkpoint.
+        let result = wait_until_open(host, &target, None).await;
+        stop_cleanly(host, ACTION).await?;
+        result
+    }
+}
+
+/// Waits until a started server accepts connections. With a `source`, consistency is enough, but the source must stay reachable.
+pub(super) async fn wait_until_open(host: &dyn Host, target: &Target, source: Option<&Target>) -> Result<(), EngineError> {
+    let call = Call::new("wait for a server that was started", START_TIMEOUT);
+    let (mut polled_at, mut reached_at) = (Instant::now(), Instant::now());
+    loop {
+        let error = match target.connect(Call::new(call.action, REPLY_TIMEOUT)).await {
+            Err(error) if matches!(error.fault, Fault::Unreachable | Fault::Timeout) => error,
+            result => return result.map(drop),
+        };
+        // The supervisor refuses this request if the server has exited.
+        let RpcReply::Said { words: log_tail } = request(host, Rpc::Listen, REPLY_TIMEOUT).await? else { return Err(error) };
+        if let Some(source) = source {
+            if log_tail.contains(CONSISTENT) {
+                return Ok(());
+            }
+            if let Some(line) = divergence_line(&log_tail) {
+                return Err(call.error(Fault::Server, line));
+            }
+            if polled_at.elapsed() > SOURCE_POLL_INTERVAL {
+                polled_at = Instant::now();
+                if source.connect(Call::new(call.action, REPLY_TIMEOUT)).await.is_ok() {
+                    reached_at = polled_at;
+                } else if reached_at.elapsed() > SOURCE_TIMEOUT {
+                    return Err(call.error(Fault::Unreachable, "its upstream server is gone"));
+                }
+            }
+        }
+        call.pause(POLL_INTERVAL, &error.detail).await?;
+    }
+}
+
+/// Whether the log shows that the server has replayed all its WAL.
+fn waits_for_wal(log_tail: &str) -> bool {
+    log_tail.lines().any(|line| line.contains(WAITING_FOR_WAL))
+}
+
+fn divergence_line(log_tail: &str) -> Option<&str> {
+    log_tail.lines().rev().take(TAIL_LINES).find(|line| is_recycled(line) || DIVERGED.iter().any(|part| line.contains(part)))
+}
+
+fn is_recycled(line: &str) -> bool {
+    line.contains(RECYCLED) || NO_HISTORY.iter().all(|part| line.contains(part))
+}

@@ -1,0 +1,42 @@
+//! MySQL and MariaDB servers whose connection slots are all taken by clients.
+
+use super::cluster::{Cluster, ServerSpec};
+use super::sql::{insert, query_int};
+use super::wait::{TIMEOUT, until};
+
+/// A disconnected replica can reconnect. Afterwards the user's limit is restored, and no client has lost its connection.
+pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
+    let cluster = Cluster::serving(spec, test, 2).await;
+    cluster.semi_sync().await;
+    let primary = cluster.engine(0);
+    let mut admin = cluster.admin(0).await;
+    let limit = "SELECT @@GLOBAL.max_connections";
+    let user_limit = query_int(&mut admin, limit).await;
+    let mut clients = cluster.all_connections(0).await;
+    cluster.freeze(1, None).await;
+    cluster.wait_attached(0, &[]).await;
+    let before = clients.len();
+    until("a client in the replica's place", async || {
+        clients.extend(cluster.all_connections(0).await);
+        if clients.len() > before { Ok(()) } else { Err("it is not free yet".to_owned()) }
+    })
+    .await;
+    primary.keep_places(0, TIMEOUT).await.expect("nobody stands outside");
+    assert_eq!(query_int(&mut admin, limit).await, user_limit);
+    let attempt = cluster.follow(1, 0, true).await;
+    assert!(primary.attached(TIMEOUT).await.expect("attached").is_empty(), "there was a place: {attempt:?}");
+
+    until("a stream", async || {
+        primary.keep_places(1, TIMEOUT).await.expect("keep a place");
+        cluster.follow(1, 0, true).await.map_err(|error| error.to_string())?;
+        let attached = primary.attached(TIMEOUT).await.expect("attached");
+        if attached.is_empty() { Err("none".to_owned()) } else { Ok(()) }
+    })
+    .await;
+    assert!(query_int(&mut admin, limit).await > user_limit);
+    primary.keep_places(0, TIMEOUT).await.expect("all are in");
+    assert_eq!(query_int(&mut admin, limit).await, user_limit);
+    for (id, client) in (1..).zip(&mut clients) {
+        insert(client, id).await.expect("an acknowledged write by a connection that was there before");
+    }
+}

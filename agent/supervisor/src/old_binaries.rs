@@ -1,0 +1,53 @@
+//! Binaries of an older server version that were copied into the pod. They run data that the image's server cannot read, until it
+//! is upgraded.
+//!
+//! ```text
+//!   /regent-older/version   17: compared with the data's PG_VERSION
+//!   /regent-older/bin       postgres, pg_rewind …
+//! ```
+
+use std::path::{Path, PathBuf};
+
+use regent_sys::fs;
+
+use crate::options::Options;
+use crate::protocol::Tool;
+
+/// Their location, as the server sees it.
+pub const OLD_BINARIES_DIR: &str = "/regent-older";
+
+/// Their `bin` directory, if the data have their version.
+pub(crate) fn bin_dir(options: &Options) -> Option<PathBuf> {
+    let older = Path::new(OLD_BINARIES_DIR);
+    let version = fs::read_to_string(options.host_path(&older.join("version"))).ok()?;
+    let data = fs::read_to_string(options.data_dir.join("PG_VERSION")).ok()?;
+    (version.trim() == data.trim()).then(|| older.join("bin"))
+}
+
+/// The same for a tool. Tools that create a data directory come from the image, and can also copy from older servers.
+pub(crate) fn tool_dir(options: &Options, tool: Tool) -> Option<PathBuf> {
+    let creates_data = matches!(tool, Tool::Initdb | Tool::PgBasebackup | Tool::PgUpgrade);
+    bin_dir(options).filter(|_| !creates_data)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data_dir::fixtures::data_dirs;
+
+    #[test]
+    fn old_data_use_the_old_binaries_except_for_tools_that_create_data() {
+        let (dir, mut options) = data_dirs(&[("", "data")], false);
+        let older = dir.path().join("regent-older");
+        options.root = Some(dir.path().to_owned());
+        assert_eq!(bin_dir(&options), None, "there are none");
+        fs::create_dir(&older).unwrap();
+        fs::write(older.join("version"), "17\n").unwrap();
+        for (version, is_old) in [("17\n", true), ("18\n", false)] {
+            fs::write(options.data_dir.join("PG_VERSION"), version).unwrap();
+            assert_eq!(bin_dir(&options), is_old.then(|| PathBuf::from("/regent-older/bin")));
+            assert_eq!(tool_dir(&options, Tool::PgRewind).is_some(), is_old);
+            assert_eq!(tool_dir(&options, Tool::PgBasebackup), None);
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Request results and the server's exit status.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+/// Why a request failed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Refusal {
+    /// What the agent acts on.
+    pub kind: RefusalKind,
+    /// The error message.
+    pub words: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RefusalKind {
+    /// The volume, or its quota, is full.
+    DiskFull,
+    /// The volume fails reads or writes.
+    DiskFailed,
+    /// The data belong to another cluster or engine.
+    Foreign,
+    /// A required binary is missing from the server's image.
+    Missing,
+    Other,
+}
+
+/// The reply to a successful request.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RpcReply {
+    /// To `Hello`.
+    Hello(Hello),
+    /// To `Start`.
+    Started {
+        /// Unique among the runs of this supervisor.
+        run: u64,
+        pid: u32,
+    },
+    /// To `Start`: the server was not started, because [`super::FormerPrimary::committed`] is needed first.
+    Undecided,
+    /// To `Stop` and `Kill`: how the server ended; `None` when none ran.
+    Stopped(Option<Exited>),
+    /// To `ProbeDisk`.
+    Probed {
+        /// How long the write and sync took, microseconds.
+        us: u64,
+        /// Free space on the volume. The probe itself needs none, because its file already exists.
+        free_bytes: u64,
+        /// The volume's size. An older supervisor reports 0.
+        #[serde(default)]
+        size_bytes: u64,
+    },
+    /// To `Run`.
+    JobDone {
+        /// Exit code; -1 when killed.
+        code: i32,
+        /// The last 8 KiB of its standard error (standard output too where it was not redirected).
+        tail: String,
+    },
+    /// To `Run(Inspect)`.
+    Inspected {
+        /// Whether the data directory is missing or empty.
+        empty: bool,
+        /// Whether a complete `<data>.new` exists.
+        has_new: bool,
+        /// Free space of its volume, bytes.
+        free_bytes: u64,
+        /// Space that it uses, bytes.
+        used_bytes: u64,
+    },
+    /// To `Run(FindScripts)`.
+    Found {
+        /// The number of user init scripts.
+        scripts: usize,
+        /// The time zone directory, as the server sees it.
+        zones: Option<PathBuf>,
+    },
+    /// The result of a repair: to `MendWal` and `PassTimelines`.
+    Mended {
+        /// The number of WAL pages or placeholder files written.
+        parts: usize,
+    },
+    /// Log output: to `Listen` and `Log`.
+    Said {
+        /// The tail of standard error.
+        words: String,
+    },
+    /// The CPU saturation check: to `Crowd`.
+    Crowd {
+        /// Whether the CPUs are saturated right now.
+        is_there: bool,
+        /// The context switch count, set only while no server thread runs. The same value twice means no progress. Older
+        /// supervisors never set it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        idle_mark: Option<u64>,
+        /// Writes that the data volume's block device has completed, if it has one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        disk_writes: Option<u64>,
+    },
+    /// To `Usage`.
+    Usage(Usage),
+    /// To `Run(TakeIn)`: there are no data to swap in.
+    Absent,
+    /// To all others.
+    Ok,
+}
+
+/// The supervisor's own state.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Hello {
+    /// Random, and new for each supervisor process.
+    pub nonce: u64,
+    /// Its version and commit. An older supervisor does not report them.
+    #[serde(default)]
+    pub build: Option<Box<(String, String)>>,
+    /// Whether the running server's binary was replaced or removed on disk.
+    #[serde(default)]
+    pub server_replaced: bool,
+    /// The running server: (run, pid).
+    pub running: Option<(u64, u32)>,
+    /// The deadline of the dead-man's switch: (epoch, boot ns, raw ns).
+    pub armed: Option<(u64, u64, u64)>,
+    /// The newest epoch that it was ever armed for.
+    pub newest_epoch: u64,
+    /// How the last server ended, if one did.
+    pub last_exit: Option<Exited>,
+    /// Optional features that the operating system denied (`oom_score_adj`, PID namespace).
+    pub refused: Vec<String>,
+    /// Whether it supports the restore swap, [`super::Job::TakeIn`]. An older supervisor closes the connection on that request.
+    #[serde(default)]
+    pub takes_in: bool,
+    /// Whether it supports tablespaces, [`super::Job::ExpectSpaces`].
+    #[serde(default)]
+    pub expects_spaces: bool,
+    /// Whether it supports the CPU saturation check, [`super::Rpc::Crowd`].
+    #[serde(default)]
+    pub sees_crowds: bool,
+    /// Whether it removes another cluster's marker ([`super::Rpc::Claim`]) from cloned or rewound data.
+    #[serde(default)]
+    pub disowns: bool,
+    /// Whether it supports [`super::Rpc::Log`] and [`super::Rpc::Usage`].
+    #[serde(default)]
+    pub has_diagnostics: bool,
+    /// Whether it can suspend the server. Otherwise [`super::Expiry::Suspend`] kills.
+    #[serde(default)]
+    pub can_suspend: bool,
+    /// Whether the server is suspended.
+    #[serde(default)]
+    pub suspended: bool,
+    /// What the switch does at its deadline.
+    #[serde(default)]
+    pub expiry: super::Expiry,
+}
+
+/// The resource usage of the server and the jobs.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Usage {
+    /// When it was measured, on `CLOCK_BOOTTIME`.
+    pub at_ms: u64,
+    /// CPU time since the supervisor started, including its own.
+    pub cpu_ms: u64,
+    /// The cgroup's quota, in cores.
+    pub cpu_limit: Option<f64>,
+    /// The processors that the server may run on.
+    pub host_cpus: u32,
+    /// Resident memory. Shared memory counts once.
+    pub memory_bytes: u64,
+    /// The cgroup's limit.
+    pub memory_limit_bytes: Option<u64>,
+    /// The machine's memory.
+    pub host_memory_bytes: u64,
+}
+
+/// The exit status of a server process.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exited {
+    /// The number of the server run.
+    pub run: u64,
+    /// Exit code, if it exited by itself.
+    pub code: Option<i32>,
+    /// Signal that ended it.
+    pub signal: Option<i32>,
+    /// Whether the dead-man's switch killed it.
+    pub by_switch: bool,
+    /// The epoch that the switch was armed for when it ended.
+    pub epoch: Option<u64>,
+    /// The last 2 KiB of its standard error.
+    pub tail: String,
+}

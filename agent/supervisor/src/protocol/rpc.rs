@@ -1,0 +1,130 @@
+//! Supervisor requests other than jobs.
+
+use serde::{Deserialize, Serialize};
+
+use super::{FileContent, Job, Start};
+
+/// The complete list of operations that the agent can request.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Rpc {
+    /// The first request of a connection. Answered by [`super::RpcReply::Hello`].
+    Hello {
+        /// Must be [`super::PROTOCOL_VERSION`].
+        version: u32,
+        /// In a container: the token from [`crate::token_file`]. Older agents send none.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        pass: String,
+    },
+    /// Starts the server. Refused while one runs or a job that needs the data directory runs.
+    Start(Start),
+    /// Sends the signal for a clean stop and kills when `kill_after_ms` is over. Replies when the process tree is empty.
+    Stop {
+        how: StopMode,
+        /// The timeout after which all processes get SIGKILL.
+        kill_after_ms: u64,
+    },
+    /// Sends SIGKILL to the whole process tree, and replies when it is verified empty. Also succeeds if nothing runs.
+    Kill,
+    /// Arms the dead-man's switch. Refused if it was already armed for a newer epoch, if the nonce is not this supervisor's, or
+    /// if the deadline has passed on either clock. An earlier deadline for the same epoch is ignored.
+    Arm {
+        /// The nonce of the supervisor process that the agent expects.
+        nonce: u64,
+        epoch: u64,
+        /// `CLOCK_BOOTTIME`, nanoseconds.
+        boot_ns: u64,
+        /// `CLOCK_MONOTONIC_RAW`, nanoseconds.
+        raw_ns: u64,
+        /// The kill starts this much before the deadline, so that the tree is empty at the deadline, ms.
+        kill_budget_ms: u64,
+        /// What happens at the deadline. Older supervisors ignore this and kill.
+        #[serde(default)]
+        expiry: Expiry,
+    },
+    /// Suspends the server now, as [`Expiry::Suspend`] does at the deadline.
+    Suspend {
+        /// The epoch that the switch is armed for.
+        epoch: u64,
+    },
+    /// Disarms for this epoch. Only after the server was fenced (read-only) or stopped.
+    Disarm { epoch: u64 },
+    /// Runs one job. Replies when it has ended; progress comes as [`super::Event::Progress`].
+    Run(Job),
+    /// Ends the running job.
+    CancelJob,
+    /// Writes and syncs a probe file on the data volume; the reply tells how long it took.
+    ProbeDisk,
+    /// Checks or writes the cluster marker. Refused if the data are marked as another cluster's. A no-op for an empty directory.
+    Claim {
+        /// The cluster's random identity.
+        cluster: String,
+        /// The server follows or serves this cluster, so the marker is written regardless of its previous content.
+        proven: bool,
+    },
+    /// PostgreSQL: repairs partly received WAL segments ([`crate::wal`]). The server may run, but must not receive.
+    MendWal,
+    /// PostgreSQL: skips timeline IDs, so that the next promotion creates timeline `next` ([`crate::timelines`]).
+    PassTimelines {
+        next: u32,
+        /// Whether to mark the placeholder history files as ready for archiving.
+        archive: bool,
+        /// WAL files that the archiver must skip ([`crate::timelines::skip_archiving`]).
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        withdraw: Vec<String>,
+    },
+    /// Writes small files into the data directory, even while the server runs.
+    Write {
+        /// Each is replaced atomically.
+        files: Vec<FileContent>,
+    },
+    /// Makes the server reload its configuration (SIGHUP). Refused if it is not running.
+    Reload,
+    /// Requests the tail of the server's output: [`super::RpcReply::Said`]. Refused if it is not running.
+    Listen,
+    /// Checks for CPU saturation, meaning far more runnable server threads than CPUs: [`super::RpcReply::Crowd`]. Refused if the
+    /// server is not running.
+    Crowd,
+    /// Asks for the last 64 KiB that the server and the supervisor logged, also in earlier runs: [`super::RpcReply::Said`].
+    Log,
+    /// Asks for the CPU and memory use: [`super::RpcReply::Usage`].
+    Usage,
+    /// Stops the supervisor itself: refused while the server runs.
+    Exit,
+}
+
+/// How the supervisor fences the server when the lease expires.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Expiry {
+    /// SIGKILL for all server processes.
+    #[default]
+    Kill,
+    /// SIGSTOP for all server processes. The next [`Rpc::Arm`] of the same epoch resumes them.
+    Suspend {
+        /// The server is killed after it has been suspended for this long.
+        limit_ms: u64,
+    },
+    /// No fencing. Safe only while no other member can be promoted.
+    Ignore,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum StopMode {
+    /// SIGTERM. Never for a MySQL-family server with waiting commits: it would release them.
+    Term,
+    /// SIGINT: PostgreSQL's fast stop.
+    Fast,
+    /// SIGQUIT: PostgreSQL's immediate stop.
+    Immediate,
+}
+
+impl Rpc {
+    /// A hello for an established connection, to query the supervisor's capabilities and the last server exit.
+    #[must_use]
+    pub fn hello() -> Self {
+        Self::Hello { version: super::PROTOCOL_VERSION, pass: String::new() }
+    }
+}

@@ -1,0 +1,50 @@
+//! Point-in-time recovery of the active site while both sites run. The standby must discard the later writes automatically.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use jiff::Timestamp;
+use tokio::time::sleep;
+
+use super::{
+    Connector, HEALTH_TIMEOUT, count_clones, insert_row, output_text, regentctl, replicates, retry_regentctl, routers,
+    wait_same_rows,
+};
+use crate::cluster::Cluster;
+use crate::ensure_in_time;
+use crate::restore::archivers::{Archivers, Repository};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) async fn restore(active: &Cluster, standby: &Cluster, log: &impl Fn(&str)) -> Result<()> {
+    let _archivers = Archivers::start(active, &Repository::new(active, None)?, 1)?;
+    let deadline = Instant::now() + HEALTH_TIMEOUT;
+    loop {
+        let plan = output_text(&regentctl(active, &["restore", "--latest", "--dry-run"])?);
+        if plan.contains("MiB, verified") {
+            break;
+        }
+        ensure_in_time!(Instant::now() < deadline, "the site that serves has no backup that was verified: {plan}");
+        sleep(POLL_INTERVAL).await;
+    }
+    log("the site that serves has a backup");
+    insert_row(active, 2001).await?;
+    // A whole second, so that timestamps without fractions agree on the recovery target.
+    let target = Timestamp::from_second(Timestamp::now().as_second() + 1)?;
+    sleep(Duration::from_secs(2)).await;
+    insert_row(active, 2002).await?;
+    wait_same_rows(active, standby).await.context("before the restore")?;
+
+    let copies = count_clones(standby);
+    retry_regentctl(active, "restore", &["restore", &format!("--at={target}"), "--yes"]).await?;
+    active.wait_healthy(HEALTH_TIMEOUT).await.context("the restored site")?;
+    insert_row(active, 2003).await?;
+    wait_same_rows(active, standby).await.context("after the restore")?;
+    standby.wait_until("the other site follows on", HEALTH_TIMEOUT, |view| replicates(view, standby.databases().count())).await?;
+    let rows = Connector::application(active, routers(active)[0]);
+    let rows = rows.query("SELECT DISTINCT writer FROM moved WHERE writer > 2000 ORDER BY writer").await?;
+    ensure!(rows == ["2001", "2003"], "the restored site has {rows:?}");
+    ensure!(count_clones(standby) >= copies + standby.databases().count(), "a member of the other site was not copied anew");
+    log("the site that serves was restored to an earlier instant, and the other one has copied it");
+    Ok(())
+}

@@ -1,0 +1,98 @@
+//! Measures when new connections through the primary Service first reach the pod in its EndpointSlice.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use regent_core::EngineKind;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::interval;
+
+use super::endpoint_slice::{Observation, SliceChange, first_after, record_epoch};
+use crate::record::Record;
+use crate::workload::{Session, Targets};
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(10);
+/// Applies to the connection attempt, and again to the query.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Probes run concurrently, because connections to a deleted pod hang.
+const MAX_IN_FLIGHT: usize = 32;
+
+/// After each EndpointSlice change, connects repeatedly until it reaches the new primary. Stops on drop.
+pub(super) struct ServiceProbe {
+    reached: Arc<Mutex<Vec<Observation>>>,
+    _task: JoinSet<()>,
+}
+
+impl ServiceProbe {
+    pub(super) fn start(
+        mut changes: watch::Receiver<Option<SliceChange>>,
+        targets: Arc<Targets>,
+        service: SocketAddr,
+        record: Arc<Record>,
+    ) -> Self {
+        let reached: Arc<Mutex<Vec<Observation>>> = Arc::default();
+        let (shared, mut task) = (Arc::clone(&reached), JoinSet::new());
+        task.spawn(async move {
+            while changes.changed().await.is_ok() {
+                let Some(change) = changes.borrow_and_update().clone() else { continue };
+                let query: Arc<str> = identity_query(targets.engine, &change).into();
+                if probe(&changes, &targets, service, &query).await {
+                    record_epoch(&shared, change.epoch, record.now_ns());
+                }
+            }
+        });
+        Self { reached, _task: task }
+    }
+
+    /// When a connection first reached the primary of an epoch after `epoch`, on the record's clock.
+    pub(super) fn reached_after(&self, epoch: u64) -> Option<u64> {
+        first_after(&self.reached, epoch)
+    }
+}
+
+/// A query that returns 1 only on the server in the EndpointSlice.
+fn identity_query(engine: EngineKind, change: &SliceChange) -> String {
+    match engine {
+        EngineKind::Postgres => format!("SELECT (inet_server_addr() = '{}')::int::bigint", change.address),
+        EngineKind::Mysql | EngineKind::Mariadb => format!("SELECT CAST(@@hostname = '{}' AS SIGNED)", change.pod),
+    }
+}
+
+/// Returns whether a connection reached the primary before the EndpointSlice changed again.
+async fn probe(
+    changes: &watch::Receiver<Option<SliceChange>>,
+    targets: &Arc<Targets>,
+    service: SocketAddr,
+    query: &Arc<str>,
+) -> bool {
+    let (mut in_flight, mut ticker) = (JoinSet::new(), interval(PROBE_INTERVAL));
+    while !changes.has_changed().unwrap_or(true) {
+        tokio::select! {
+            _ = ticker.tick() => {
+                if in_flight.len() < MAX_IN_FLIGHT {
+                    let (targets, query) = (Arc::clone(targets), Arc::clone(query));
+                    in_flight.spawn(async move {
+                        let mut session = Session::open(&targets, service, PROBE_TIMEOUT).await.ok()?;
+                        session.number(&query, PROBE_TIMEOUT).await.ok()
+                    });
+                }
+            }
+            Some(Ok(Some(1))) = in_flight.join_next() => return true,
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn server_is_identified_by_address_or_pod_name() {
+        let change = SliceChange { epoch: 2, pod: "demo-1".into(), address: "198.18.9.4".parse().expect("an address") };
+        assert_eq!(identity_query(EngineKind::Postgres, &change), "SELECT (inet_server_addr() = '198.18.9.4')::int::bigint");
+        assert_eq!(identity_query(EngineKind::Mysql, &change), "SELECT CAST(@@hostname = 'demo-1' AS SIGNED)");
+    }
+}

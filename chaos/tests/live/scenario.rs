@@ -1,0 +1,55 @@
+//! Runs a scenario on a cluster of each engine.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::{Context as _, Result};
+use regent_chaos::cluster::{Binaries, Builder, Cluster};
+use regent_chaos::record::Record;
+use regent_chaos::verdict::{Verdict, worst};
+use regent_chaos::workload::{check_after_timeout, install_logging};
+use regent_core::EngineKind;
+
+use super::common;
+
+/// Runs the scenario on each selected engine in turn.
+pub(crate) fn on_each_engine(name: &str, cluster: fn(EngineKind) -> Builder, scenario: impl AsyncFn(&Cluster) -> Result<()>) {
+    on_engines(&common::engines(), name, cluster, scenario);
+}
+
+/// Runs the scenario on these engines and prints the log tails on failure. `REGENT_LIVE_KEEP` keeps the files.
+pub(crate) fn on_engines(
+    engines: &[EngineKind],
+    name: &str,
+    cluster: fn(EngineKind) -> Builder,
+    scenario: impl AsyncFn(&Cluster) -> Result<()>,
+) {
+    let Some(_lock) = common::lock(name) else { return };
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
+    install_logging();
+    for &engine in engines {
+        if let Err(error) = Binaries::for_this_machine(engine) {
+            regent_testkit::skip(format!("no server of {engine}: {error:#}"));
+            continue;
+        }
+        let started = Instant::now();
+        Verdict::of(runtime.block_on(run(cluster(engine), &scenario)).context(engine)).assert_passed();
+        common::log(&format!("{name} of {engine}: {:.0} s", started.elapsed().as_secs_f64()));
+    }
+}
+
+/// Gives a scenario a record for its writers, and checks the primary for lost rows if the scenario times out.
+#[allow(dead_code, reason = "not every scenario has writers")]
+pub(crate) fn recorded(scenario: impl AsyncFn(&Cluster, Arc<Record>) -> Result<()>) -> impl AsyncFn(&Cluster) -> Result<()> {
+    async move |cluster: &Cluster| {
+        let record = Arc::new(Record::create(cluster.base_dir().join("ack-record"))?);
+        check_after_timeout(scenario(cluster, Arc::clone(&record)).await, cluster, &record).await
+    }
+}
+
+async fn run(cluster: Builder, scenario: &impl AsyncFn(&Cluster) -> Result<()>) -> Result<()> {
+    let cluster = cluster.keep(std::env::var_os("REGENT_LIVE_KEEP").is_some()).start().await?;
+    let outcome = scenario(&cluster).await.inspect_err(|_| eprintln!("{}", cluster.log_tails(25)));
+    let shutdown = cluster.shut_down().await;
+    worst(outcome, shutdown)
+}

@@ -1,0 +1,111 @@
+//! Calls the agents of one database.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
+use kube::ResourceExt as _;
+use regent_client::{Method, Reply, Request, StatusCode};
+use regent_core::backup::BackupStatus;
+use regent_journal::Reported;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::secret_value;
+use crate::cluster::agents::{self, AgentError};
+use crate::cluster::members::View;
+use crate::cluster::trust::Trust;
+use crate::database::restore;
+
+/// The addresses of one cluster's agents, and the credentials for them.
+pub struct AgentClient {
+    /// By pod.
+    addresses: BTreeMap<String, IpAddr>,
+    port: u16,
+    trust: Trust,
+    tokens: Vec<String>,
+}
+
+impl AgentClient {
+    /// `record` and `secret` are the cluster's ConfigMap and Secret.
+    pub(crate) fn new(pods: &[Pod], port: u16, record: Option<&ConfigMap>, secret: Option<&Secret>) -> Self {
+        let tokens = secret.and_then(|secret| secret_value(secret, "token")).map(|all| parse_tokens(&all)).unwrap_or_default();
+        Self { addresses: pods.iter().filter_map(address).collect(), port, trust: Trust::of(record), tokens }
+    }
+
+    pub(super) fn empty(port: u16) -> Self {
+        Self { addresses: BTreeMap::new(), port, trust: Trust::from_pem(Some("")), tokens: Vec::new() }
+    }
+
+    /// Queries all agents concurrently, so an unreachable one costs at most one timeout.
+    pub(super) async fn view(&self) -> Option<View> {
+        let replies = self.addresses.iter().map(|(pod, address)| async move {
+            match agents::detailed_view(*address, self.port, &self.trust, &self.tokens).await {
+                Ok(view) => Some((pod.clone(), view)),
+                Err(error) => {
+                    tracing::debug!(%error, pod, "an agent does not answer");
+                    None
+                }
+            }
+        });
+        View::merge(join_all(replies).await.into_iter().flatten().collect())
+    }
+
+    pub(super) async fn backups(&self, pod: &str) -> Option<BackupStatus> {
+        let reply = self.read(*self.addresses.get(pod)?, "/backups").await;
+        reply.inspect_err(|error| tracing::debug!(%error, pod, "an agent does not report its backup status")).ok()
+    }
+
+    /// The restore status of each reachable agent, by pod.
+    pub(super) async fn restores(&self) -> BTreeMap<String, restore::RestoreReport> {
+        let replies = self.addresses.iter().map(|(pod, address)| async move {
+            let (status, backups) = join(self.read(*address, "/restore"), self.read::<BackupStatus>(*address, "/backups")).await;
+            let status = match status {
+                Err(AgentError::Refused { status: StatusCode::NOT_FOUND, .. }) => Some(restore::RestoreReport::never_requested()),
+                report => report.ok(),
+            };
+            let replies = status.is_some() || backups.is_ok();
+            let report = restore::RestoreReport { status, kept: backups.is_ok_and(|backups| backups.kept) };
+            replies.then(|| (pod.clone(), report))
+        });
+        join_all(replies).await.into_iter().flatten().collect()
+    }
+
+    /// Sends `POST path` to the agent of `pod`, with the cluster's token.
+    pub async fn post(&self, pod: &str, path: &str, body: &Value) -> Result<Value, AgentError> {
+        agents::post(self.address(pod)?, self.port, &self.trust, path, body, self.tokens.iter().cloned()).await
+    }
+
+    /// Sends `request` with the cluster's token, and returns the reply whatever its status is.
+    pub(crate) async fn send(&self, pod: &str, request: Request<'_>, timeout: Duration) -> Result<Reply, AgentError> {
+        agents::with_token((self.address(pod)?, self.port), &self.trust, request, self.tokens.iter().cloned(), timeout).await
+    }
+
+    /// Adds an entry to every member's journal, because the change may remove a member. Returns whether any took it.
+    pub(crate) async fn record(&self, entry: &Reported) -> bool {
+        let body = json!(entry);
+        let request = Request { method: Method::POST, body: Some(&body), ..Request::get("/journal") };
+        let replies = join_all(self.addresses.keys().map(|pod| self.send(pod, request.clone(), agents::CALL_TIMEOUT))).await;
+        replies.iter().flatten().any(|reply| reply.status.is_success())
+    }
+
+    async fn read<T: DeserializeOwned>(&self, address: IpAddr, path: &str) -> Result<T, AgentError> {
+        agents::read(address, self.port, &self.trust, path, &self.tokens).await
+    }
+
+    fn address(&self, pod: &str) -> Result<IpAddr, AgentError> {
+        let no_address = || AgentError::Broken { address: pod.to_owned(), why: "its pod has no address".to_owned() };
+        self.addresses.get(pod).copied().ok_or_else(no_address)
+    }
+}
+
+fn address(pod: &Pod) -> Option<(String, IpAddr)> {
+    Some((pod.name_any(), pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?))
+}
+
+/// One token per line. There are two during a rotation.
+fn parse_tokens(text: &str) -> Vec<String> {
+    text.lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect()
+}

@@ -1,0 +1,85 @@
+//! Renews the certificate. Runs every 20 s, sooner after a failure. It needs no other trigger, since hours are left when it acts.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use kube::Client;
+use tokio_util::sync::CancellationToken;
+
+use super::configuration::trust;
+use super::serving::Serving;
+use super::store::Store;
+pub use crate::compat::webhook_renewal::*;
+use crate::health::Heartbeat;
+
+const PERIOD: Duration = Duration::from_secs(20);
+const RETRY: Duration = Duration::from_secs(2);
+
+/// Where the certificate comes from.
+pub enum Source {
+    /// Our own CA, in a Secret.
+    Own(Box<Own>),
+    /// Files that cert-manager maintains. Its CA injector updates the bundle.
+    Files(PathBuf),
+}
+
+/// Our own CA.
+pub struct Own {
+    pub store: Store,
+    /// The webhook configuration whose CA bundle to update. `None` if it is managed externally.
+    pub configuration: Option<String>,
+    /// Updates the configuration.
+    pub client: Client,
+}
+
+/// Refreshes `serving` until `stop`.
+pub async fn renew(source: Source, serving: Arc<Serving>, heartbeat: Arc<Heartbeat>, stop: CancellationToken) {
+    let mut failed = false;
+    loop {
+        let wait = match refresh(&source, &serving).await {
+            Ok(()) => {
+                if std::mem::take(&mut failed) {
+                    tracing::info!("webhook certificate refresh works again");
+                }
+                PERIOD
+            }
+            Err(error) => {
+                failed = true;
+                tracing::warn!(error = format!("{error:#}"), "webhook certificate cannot be refreshed");
+                RETRY
+            }
+        };
+        heartbeat.beat();
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(wait) => {}
+        }
+    }
+}
+
+/// Reads the source, updates the CA bundle, then serves the certificate. If none can be loaded, the previous one stays in use.
+pub async fn refresh(source: &Source, serving: &Serving) -> anyhow::Result<()> {
+    match source {
+        Source::Own(own) => {
+            let Own { store, configuration, client } = &**own;
+            let material = store.refresh(Timestamp::now()).await?;
+            let trusted = match configuration {
+                Some(name) => trust(client.clone(), name, &material.bundle).await.map(|_| ()),
+                None => Ok(()),
+            };
+            // Serve it even if the bundle update failed, because the existing bundle may already contain its CA.
+            if serving.set(&material.certificate, &material.key)? {
+                tracing::info!(until = %material.end, "webhook certificate in use");
+            }
+            trusted?;
+        }
+        Source::Files(dir) => {
+            if serving.load(dir)? {
+                tracing::info!(until = ?serving.end(), "webhook certificate loaded");
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,106 @@
+//! Changing `regent.dev/repoint`, the way clients find the primary, never routes them to two pods.
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::rbac::v1::{Role, RoleBinding};
+use kube::api::{DeleteParams, Patch, PatchParams};
+use regent_controller::cluster::queue::Depth;
+use serde_json::{Value, json};
+
+use crate::support::{World, set, until, world};
+
+const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
+
+async fn repoint(world: &World, mode: &str) {
+    let annotations = json!({ "regent.dev/repoint": mode });
+    let patch = Patch::Merge(json!({ "spec": { "template": { "metadata": { "annotations": annotations } } } }));
+    world.api::<StatefulSet>().patch("db", &PatchParams::default(), &patch).await.unwrap();
+}
+
+/// Writes the Service as an agent does with `serviceSelector`.
+async fn select(world: &World, epoch: &str, pod: &str) {
+    let annotations = json!({ "regent.dev/epoch": epoch, "regent.dev/holder": pod });
+    let selector = json!({ POD_NAME: pod, "regent.dev/cluster": null, "regent.dev/role": null });
+    let patch = Patch::Merge(json!({ "metadata": { "annotations": annotations }, "spec": { "selector": selector } }));
+    world.api::<Service>().patch("db-primary", &PatchParams::default(), &patch).await.unwrap();
+}
+
+async fn selector(world: &World) -> Value {
+    json!(world.service("db-primary").await.unwrap().spec.unwrap().selector)
+}
+
+#[tokio::test]
+async fn only_the_newest_primary_is_routed_and_labeled_after_each_mode_change() {
+    let Some(world) = world().await else { return };
+    let owner = world.create_set(set("db")).await;
+    let (reconciler, key) = (world.reconciler(), world.key("db"));
+    reconciler.reconcile(&key, Depth::Objects).await.unwrap();
+    let old = world.create_pod(&owner, "db-0", "10.9.4.1").await;
+    world.create_pod(&owner, "db-1", "10.9.4.2").await;
+    world.publish("db-primary-v4", "7", &old).await;
+
+    repoint(&world, "serviceSelector").await;
+    reconciler.reconcile(&key, Depth::Objects).await.unwrap();
+    assert_eq!(world.slice("db-primary-v4").await.endpoints.len(), 1, "its pods have not changed yet");
+    select(&world, "8", "db-1").await;
+    reconciler.reconcile(&key, Depth::Objects).await.unwrap();
+    assert!(world.slice("db-primary-v4").await.endpoints.is_empty());
+    assert_eq!(selector(&world).await, json!({ POD_NAME: "db-1" }));
+    assert_eq!((world.role_of("db-0").await, world.role_of("db-1").await), ("unknown".to_owned(), "primary".to_owned()));
+
+    // Without any selector, Kubernetes would leave db-1 in the slices that it created itself.
+    repoint(&world, "endpointSlice").await;
+    world.publish("db-primary-v4", "9", &old).await;
+    reconciler.reconcile(&key, Depth::Objects).await.unwrap();
+    assert_eq!(selector(&world).await, json!({ POD_NAME: "" }));
+    assert_eq!(world.slice("db-primary-v4").await.endpoints.len(), 1);
+    assert_eq!((world.role_of("db-0").await, world.role_of("db-1").await), ("primary".to_owned(), "unknown".to_owned()));
+
+    repoint(&world, "podLabel").await;
+    reconciler.reconcile(&key, Depth::Objects).await.unwrap();
+    assert_eq!(selector(&world).await, json!({ "regent.dev/cluster": "db", "regent.dev/role": "primary" }));
+    repoint(&world, "endpointSlice").await;
+    reconciler.reconcile(&key, Depth::Objects).await.unwrap();
+    assert_eq!(selector(&world).await, json!({ POD_NAME: "" }));
+}
+
+#[tokio::test]
+async fn new_empty_slices_do_not_replace_an_active_selector() {
+    let Some(world) = world().await else { return };
+    let mut by_selector = set("db");
+    by_selector["spec"]["template"]["metadata"]["annotations"] = json!({ "regent.dev/repoint": "serviceSelector" });
+    let owner = world.create_set(by_selector).await;
+    let (reconciler, key) = (world.reconciler(), world.key("db"));
+    reconciler.reconcile(&key, Depth::Objects).await.unwrap();
+    world.create_pod(&owner, "db-1", "10.9.5.2").await;
+    select(&world, "5", "db-1").await;
+    reconciler.reconcile(&key, Depth::Objects).await.unwrap();
+    repoint(&world, "endpointSlice").await;
+    for _ in 0..2 {
+        reconciler.reconcile(&key, Depth::Objects).await.unwrap();
+        assert_eq!(selector(&world).await, json!({ POD_NAME: "db-1" }));
+    }
+}
+
+#[tokio::test]
+async fn pods_keep_their_permissions_until_the_rollout_replaces_them() {
+    let Some(world) = world().await else { return };
+    let owner = world.create_set(set("db")).await;
+    let (reconciler, key) = (world.reconciler(), world.key("db"));
+    world.create_pod(&owner, "db-0", "10.9.6.1").await;
+    repoint(&world, "serviceSelector").await;
+    let granted = async || {
+        reconciler.reconcile(&key, Depth::Objects).await.unwrap();
+        let role: Role = world.api().get("db-regent-agent").await.unwrap();
+        let binding: RoleBinding = world.api().get("db-regent-agent").await.unwrap();
+        let mut objects: Vec<String> =
+            role.rules.into_iter().flatten().flat_map(|rule| rule.resources.unwrap_or_default()).collect();
+        objects.retain(|object| ["services", "endpointslices"].contains(&object.as_str()));
+        (objects, binding.subjects.into_iter().flatten().map(|subject| subject.name).collect::<Vec<_>>())
+    };
+    let strings = |strings: &[&str]| strings.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
+    assert_eq!(granted().await, (strings(&["services", "endpointslices"]), strings(&["default", "nobody"])));
+    world.api::<Pod>().delete("db-0", &DeleteParams::default()).await.unwrap();
+    until("the pod is gone", async || world.api::<Pod>().get_opt("db-0").await.unwrap().is_none().then_some(())).await;
+    assert_eq!(granted().await, (strings(&["services"]), strings(&["nobody"])));
+}
