@@ -19,8 +19,8 @@ BUILD   ?= demo
 
 CHAOS := target/release/regent-chaos
 MAIN := demo up down build dist image check test test-all scenarios scenario bench help-all
-# Every integration test but those of single engines, which start a hundred clusters.
-QUICK_TESTS := $(filter-out mysql mariadb postgres,$(sort $(basename $(notdir \
+# Every integration test that needs no database server.
+QUICK_TESTS := $(filter-out live mysql mariadb postgres,$(sort $(basename $(notdir \
 	$(patsubst %/main.rs,%,$(wildcard $(foreach dir,* */*,$(dir)/tests/*.rs $(dir)/tests/*/main.rs)))))))
 SHELLCHECKED := benches/retention/run.sh benches/backup/run.sh $(wildcard packaging/*.sh) benches/sampler.sh charts/tests/cluster/console.sh agent/console/build.sh .ci/cache .ci/changed .ci/run .ci/seed $(addprefix chaos/,console/prepare.sh data/run.sh rootfs/installed.sh manual/fresh.sh manual/machines.sh manual/run.sh pods/keycloak.sh pods/run.sh proxy/run.sh transient/run.sh harness.sh scenario.sh test.sh test-all.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
 SHELL := /bin/bash
@@ -121,7 +121,7 @@ cdc-debezium-demo: build ## run cdc-demo with Debezium as the consumer (ENGINE=p
 
 fuzz: MINUTES = 60
 fuzz: ## fuzz every parser of external input for MINUTES=60 (no servers, one CPU)
-	@SEED=$(or $(SEED),$$RANDOM) REGENT_FUZZ_SECONDS=$$(( $(MINUTES) * 60 / $$(grep -c '^    Target {' chaos/fuzz/src/lib.rs) )) cargo test --workspace --locked --test mutated -- --nocapture
+	@SEED=$(or $(SEED),$$RANDOM) REGENT_FUZZ_SECONDS=$$(( $(MINUTES) * 60 / $$(grep -c '^    Target {' chaos/fuzz/src/lib.rs) )) cargo test --workspace --locked --test fuzz mutated -- --nocapture
 
 versions: build ## run every fault on every available version of ENGINES, and print a table (5 min per version)
 	@chaos/versions.sh $(ENGINES)
@@ -216,7 +216,7 @@ test-kube: prepare ## test the controller and the primary Service publisher on a
 test-charts: prepare ## lint the charts, check their snapshots and alerts, and test them on a real API server
 	$(call step,charts rendered,charts/tests/render.sh)
 	$(call step,alerts,promtool test rules charts/tests/alerts_test.yaml)
-	$(call step,dashboard,chaos/test.sh --test dashboard)
+	$(call step,dashboard,chaos/test.sh --test http dashboard)
 	$(call step,charts on an API server,charts/tests/cluster.sh)
 
 build: console-if-possible ## build the release binaries into target/release

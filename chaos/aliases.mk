@@ -81,7 +81,7 @@ test-live: test-faults test-scenes ## run test-faults and test-scenes
 
 # The suites take turns with the versions of the servers, by SEED, or by the day; REGENT_VERSIONS names them.
 test-faults: prepare rootfs ## run every fault of the catalogue on real servers of ENGINES
-	$(call step,live tests,. chaos/rootfs/drawn.sh; chaos/test.sh $(ENGINES:%=--test live_%) -- --nocapture)
+	$(call step,live tests,. chaos/rootfs/drawn.sh; chaos/test.sh --test live -- --nocapture $(ENGINES:%=catalog::%))
 
 test-scenes: prepare rootfs ## run the demo, fault, membership (engines: MEMBERS), rotation, upgrade, data and backup scenarios
 	@chaos/scenario.sh $(MEMBERS:%=--engine=%) demo switchover apps members archive connection-flood monitoring

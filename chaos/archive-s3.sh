@@ -48,5 +48,5 @@ aws_endpoint = http://$host:$((port + 3))
 OPTIONS
 chmod 600 "$dir/options"
 export REGENT_LIVE_STORE=s3://backups/regent REGENT_LIVE_STORE_OPTIONS=$dir/options
-[ $# -gt 0 ] || set -- chaos/test.sh --test live_archive -- --nocapture
+[ $# -gt 0 ] || set -- chaos/test.sh --test live archive:: -- --nocapture
 "$@"

@@ -4,7 +4,7 @@
 # Builds regent, regentctl and regent-chaos without optimization, and prints the path of regent-chaos.
 # A test target brings the binaries of its package. `cargo build` would select other features and recompile the dependencies.
 build_harness() {
-  cargo test --quiet --workspace --locked --no-run --test bad_input --test regentctl --test runner >&2 || return
+  cargo test --quiet --workspace --locked --no-run --test cli --test regentctl --test checks >&2 || return
   realpath "${CARGO_TARGET_DIR:-target}/debug/regent-chaos"
 }
 

@@ -43,9 +43,11 @@ if [ -d "$built/deps" ] && [ -d "$built/.fingerprint" ]; then
   find "$built/deps" -maxdepth 1 -type f ! -name '*regent*' -name '*.d' -exec cp -p -t "$work/target/debug/deps" {} +
   cp -a "$built/build" "$built/.fingerprint" "$work/target/debug/"
 fi
+agent_test=cli
+[ -d "$work/source/agent/tests/cli" ] || agent_test=bad_input
 # As the checkout's tests are built: other features would mean other libraries.
 (cd "$work/source" && env -u CARGO_MAKEFLAGS CARGO_TARGET_DIR="$work/target" CARGO_INCREMENTAL=0 REGENT_COMMIT="$commit" \
-  cargo test --quiet --workspace --locked --no-run --test bad_input --test regentctl) >&2 9>&-
+  cargo test --quiet --workspace --locked --no-run --test "$agent_test" --test regentctl) >&2 9>&-
 mkdir "$work/programs"
 cp "$work/target/debug/regent" "$work/target/debug/regentctl" "$work/programs/"
 mv "$work/programs" "$dir"

@@ -62,11 +62,11 @@ rows:
   - name: faults/odd
     needs: [root]
     seconds: 180
-    run: . chaos/rootfs/drawn.sh; REGENT_LIVE_HALF=0 chaos/test.sh --test live_$ENGINE -- --nocapture
+    run: . chaos/rootfs/drawn.sh; REGENT_LIVE_HALF=0 chaos/test.sh --test live catalog::$ENGINE -- --nocapture
   - name: faults/even
     needs: [root]
     seconds: 180
-    run: . chaos/rootfs/drawn.sh; REGENT_LIVE_HALF=1 chaos/test.sh --test live_$ENGINE -- --nocapture
+    run: . chaos/rootfs/drawn.sh; REGENT_LIVE_HALF=1 chaos/test.sh --test live catalog::$ENGINE -- --nocapture
   - name: transient/stalls
     needs: [root]
     seconds: 330
@@ -86,14 +86,14 @@ rows:
     run: LOAD_SECONDS=${LOAD_SECONDS:-180} chaos/data/run.sh $ENGINE test_busy_machine.py -s
   - name: switchover
     seconds: 60
-    run: chaos/test.sh --test live_switchover -- --nocapture
+    run: chaos/test.sh --test live switchover:: -- --nocapture
   - name: apps
     needs: [root]
     seconds: 240
-    run: chaos/test.sh --test live_apps -- --nocapture
+    run: chaos/test.sh --test live apps:: -- --nocapture
   - name: checker-control
     seconds: 60
-    run: chaos/test.sh --test live_checker -- --nocapture
+    run: chaos/test.sh --test live checker:: -- --nocapture
   - name: power
     engines: [mysql, mariadb]
     needs: [root]
@@ -102,22 +102,22 @@ rows:
   - name: bad-days/full-pools
     needs: [root]
     seconds: 240
-    run: REGENT_LIVE_HALF=0 chaos/test.sh --test live_bad_days -- --nocapture
+    run: REGENT_LIVE_HALF=0 chaos/test.sh --test live operational_faults:: -- --nocapture
   - name: bad-days/wrong-rows
     needs: [root]
     seconds: 300
-    run: REGENT_LIVE_HALF=1 chaos/test.sh --test live_bad_days -- --nocapture
+    run: REGENT_LIVE_HALF=1 chaos/test.sh --test live operational_faults:: -- --nocapture
   - name: foreign-engine
     engines: [mariadb]
     needs: [root]
     seconds: 420
-    run: REGENT_LIVE_HALF=0 REGENT_LIVE_ENGINES="postgres $ENGINE" chaos/test.sh --test live_bad_days -- --nocapture
+    run: REGENT_LIVE_HALF=0 REGENT_LIVE_ENGINES="postgres $ENGINE" chaos/test.sh --test live operational_faults:: -- --nocapture
   - name: members
     seconds: 150
-    run: chaos/test.sh --test live_members -- --nocapture
+    run: chaos/test.sh --test live members:: -- --nocapture
   - name: demo
     seconds: 90
-    run: chaos/test.sh --test live_demo -- --nocapture
+    run: chaos/test.sh --test live demo:: -- --nocapture
   - name: ipv6
     engines: [mysql]
     needs: [ipv6]
@@ -125,7 +125,7 @@ rows:
     run: regent-chaos demo --engine $ENGINE --ipv6 --rounds 1 --seed $SEED
   - name: monitoring
     seconds: 60
-    run: chaos/test.sh --test live_watched -- --nocapture
+    run: chaos/test.sh --test live monitoring:: -- --nocapture
   - name: units
     engines: [postgres]
     needs: [root, micromamba]
@@ -204,21 +204,21 @@ rows:
   - name: connection-flood
     needs: [root]
     seconds: 90
-    run: chaos/test.sh --test live_doors -- --nocapture
+    run: chaos/test.sh --test live connection_flood:: -- --nocapture
   - name: key-rotation
     seconds: 120
-    run: chaos/test.sh --test live_keys every_key -- --nocapture
+    run: chaos/test.sh --test live credentials::every_key -- --nocapture
   - name: peers/removed
     engines: [postgres]
     seconds: 60
-    run: chaos/test.sh --test live_keys a_removed_member -- --nocapture
+    run: chaos/test.sh --test live credentials::a_removed_member -- --nocapture
   - name: peers/stranger
     seconds: 60
-    run: chaos/test.sh --test live_keys foreign_server -- --nocapture
+    run: chaos/test.sh --test live credentials::foreign_server -- --nocapture
   - name: peers/large-requests
     engines: [postgres]
     seconds: 60
-    run: chaos/test.sh --test live_keys large_requests -- --nocapture
+    run: chaos/test.sh --test live credentials::large_requests -- --nocapture
 
   # Upgrades. The cost of upgrade/agents includes building the oldest supported release.
   - name: compat
@@ -260,7 +260,7 @@ rows:
   - name: archive
     needs: [root]
     seconds: 60
-    run: chaos/test.sh --test live_archive -- --nocapture
+    run: chaos/test.sh --test live archive:: -- --nocapture
   - name: archive-s3
     needs: [root, micromamba]
     seconds: 90

@@ -45,6 +45,9 @@ def outside_names(name: str, attributes: str) -> set[str]:
     if not name or re.search(r"\b(flatten|skip)\b", attributes):
         return set()
     renamed = re.findall(r'\b(?:long|rename|name) = "([^"]+)"', attributes)
+    if name[0].isupper():
+        # `rename_all` gave the released variant this spelling.
+        renamed += [each.title().replace("_", "") for each in renamed]
     return {*(renamed or [name]), *re.findall(r'alias = "([^"]+)"', attributes)}
 
 

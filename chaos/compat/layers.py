@@ -31,7 +31,7 @@ FEATURES = [
     "dump restore",
     "upgrade",
     "archiver",
-    "compat lib",
+    "lib",
 ]
 
 

@@ -47,6 +47,6 @@ chaos/kube/token.sh "${CARGO_TARGET_DIR:-target}/debug/regent-controller"
 # On an API server of our own: a member with a real server, whose Secret is lost. The engines take turns.
 if [ -n "$name" ] && [ "$(id -u)" = 0 ]; then
   engines=(mysql mariadb postgres)
-  cargo test --quiet --locked --workspace --no-run --test bad_input
+  cargo test --quiet --locked --workspace --no-run --test cli
   chaos/kube/lost-secret.sh "${engines[${SEED:-$((10#$(date +%j)))} % 3]}" "${CARGO_TARGET_DIR:-target}/debug/regent"
 fi

@@ -7,7 +7,6 @@ pub mod archiver;
 mod available_memory;
 pub mod backup;
 mod command;
-mod compat;
 pub mod dispose;
 pub mod dump;
 mod free_space;

@@ -1,7 +1,10 @@
-//! Tests of the checks themselves: each must fail when it should.
+//! Tests of the harness and the manual. Each check must fail when it should.
 
+mod apps_manual;
+mod docs;
 mod reruns;
 mod rotation;
+mod runner;
 mod scenarios;
 
 use std::fs;

@@ -94,16 +94,20 @@ fn every_row_has_a_unique_name_an_engine_and_a_cost() {
 
 #[test]
 fn every_live_test_is_in_the_table() {
-    let commands = commands();
-    for (name, path) in files("tests", ".rs").into_iter().filter(|(name, _)| name.starts_with("live_")) {
-        // The word after the file's name is a filter, or `--` for all tests.
-        let pairs = commands.iter().flat_map(|words| words.windows(2));
-        let filters: Vec<&str> = pairs.filter(|pair| pair[0] == name).map(|pair| pair[1].trim_start_matches("--")).collect();
-        assert!(!filters.is_empty(), "{name} has no row in scenarios.yaml");
+    let words = commands().concat();
+    let filters: Vec<&String> = words.windows(2).filter(|pair| pair[0] == "live").map(|pair| &pair[1]).collect();
+    let mut tests = Vec::new();
+    for (module, path) in files("tests/live", ".rs") {
         let source = fs::read_to_string(path).expect("read the test");
-        for test in source.split("test]\n").skip(1).filter_map(|rest| rest.lines().next()) {
-            assert!(filters.iter().any(|filter| test.contains(filter)), "no row runs {name}: {test}");
-        }
+        let names = source.split("test]\n").skip(1).filter_map(|rest| rest.split_once("fn ")?.1.split_once('('));
+        tests.extend(names.map(|(name, _)| format!("{module}::{name}")));
+    }
+    for test in &tests {
+        assert!(filters.iter().any(|filter| test.starts_with(*filter)), "no row runs {test}");
+    }
+    // Cargo reports success for a filter that matches nothing.
+    for filter in filters {
+        assert!(tests.iter().any(|test| test.starts_with(filter)), "{filter} matches no test");
     }
 }
 

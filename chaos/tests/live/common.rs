@@ -21,7 +21,6 @@ pub(crate) fn lock(name: &str) -> Option<File> {
 }
 
 /// The engines in `REGENT_LIVE_ENGINES`, separated by spaces. Defaults to all.
-#[allow(dead_code, reason = "a test of one engine does not ask")]
 pub(crate) fn engines() -> Vec<EngineKind> {
     let all = [EngineKind::Postgres, EngineKind::Mysql, EngineKind::Mariadb];
     let Ok(wanted) = std::env::var("REGENT_LIVE_ENGINES") else { return all.to_vec() };
@@ -32,14 +31,12 @@ pub(crate) fn engines() -> Vec<EngineKind> {
 }
 
 /// The half of its faults, 0 or 1, to which `REGENT_LIVE_HALF` limits a test.
-#[allow(dead_code, reason = "only long tests are split")]
 pub(crate) fn half() -> Option<u8> {
     let half = std::env::var("REGENT_LIVE_HALF").ok()?;
     Some(half.parse().ok().filter(|half| *half < 2).expect("REGENT_LIVE_HALF is 0 or 1"))
 }
 
 /// Whether `regent supervise` supports this option. `REGENT_BIN` may name an old binary.
-#[allow(dead_code, reason = "most tests need none")]
 pub(crate) fn supports(option: &str) -> bool {
     let Some(binary) = std::env::var_os("REGENT_BIN") else { return true };
     let help = Command::new(binary).args(["supervise", "--help"]).output().expect("run the program that REGENT_BIN names");
@@ -55,7 +52,7 @@ fn build_agent() {
     // Build as for the workspace's tests: `cargo build` would select other features and recompile for minutes. So would
     // inheriting this test's `CARGO_*` variables, which build scripts read.
     let mut build = Command::new(cargo);
-    build.args(["test", "--quiet", "--workspace", "--no-run", "--test", "bad_input"]);
+    build.args(["test", "--quiet", "--workspace", "--no-run", "--test", "cli"]);
     for (name, _) in std::env::vars_os() {
         let prefixes = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_", "CARGO_PRIMARY_"];
         if name.to_str().is_some_and(|name| prefixes.iter().any(|prefix| name.starts_with(prefix))) {

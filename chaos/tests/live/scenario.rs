@@ -39,7 +39,6 @@ pub(crate) fn on_engines(
 }
 
 /// Gives a scenario a record for its writers, and checks the primary for lost rows if the scenario times out.
-#[allow(dead_code, reason = "not every scenario has writers")]
 pub(crate) fn recorded(scenario: impl AsyncFn(&Cluster, Arc<Record>) -> Result<()>) -> impl AsyncFn(&Cluster) -> Result<()> {
     async move |cluster: &Cluster| {
         let record = Arc::new(Record::create(cluster.base_dir().join("ack-record"))?);

@@ -35,7 +35,8 @@ use regent_node::server::temporary::TemporaryServer;
 use regent_sys::fs;
 use report::Report;
 
-pub use crate::compat::migrate_adopt::*;
+// The released name.
+pub use self::overridden_settings as overruled;
 use crate::server_version;
 use crate::server_version::TransferMethod;
 

@@ -1,0 +1,36 @@
+//! Regression tests for the counterexamples that shaped the protocol.
+
+mod apply_backlog;
+mod automatic;
+mod candidate_choice;
+mod commands;
+mod coordinator_events;
+mod draining;
+mod failover;
+mod forced;
+mod leadership;
+mod member_events;
+mod member_safety;
+mod members;
+mod memory_acks;
+mod normal_load;
+mod outages;
+mod poll_intervals;
+mod preconditions;
+mod preflight;
+mod promotion;
+mod recloning;
+mod released_settings;
+mod reporting;
+mod restoring;
+mod scale_out;
+mod serving_verdict;
+mod shutdown;
+mod silence;
+mod silent_primary;
+mod stalls;
+mod standby;
+mod startup_waits;
+mod support;
+mod upgrading;
+mod versions;

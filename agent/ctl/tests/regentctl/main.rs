@@ -1,0 +1,9 @@
+//! The `regentctl` binary, against the real API over a fake agent.
+
+mod backup_errors;
+#[path = "../../../api/tests/support/certificates.rs"]
+mod certificates;
+mod commands;
+#[path = "../../../api/tests/support/fake.rs"]
+mod fake;
+mod secret_rotation;

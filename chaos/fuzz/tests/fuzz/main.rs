@@ -1,0 +1,4 @@
+//! Fuzzes the parsers, and replays the inputs that once broke them.
+
+mod mutated;
+mod regressions;

@@ -1,0 +1,4 @@
+//! Checks the protocol models and their negative controls.
+
+mod controls;
+mod protocol;

@@ -1,0 +1,19 @@
+//! Stock connection pools recover from every fault on every path, and lose no acknowledged write.
+
+use std::process::Command;
+
+use regent_chaos::verdict::Verdict;
+
+use crate::common;
+
+#[test]
+fn stock_pools_recover_by_themselves_and_lose_nothing() {
+    let Some(_lock) = common::lock("live apps") else { return };
+    let verdicts = common::engines().into_iter().map(|engine| {
+        let mut apps = Command::new(env!("CARGO_BIN_EXE_regent-chaos"));
+        // The long lease keeps a slow machine from causing failovers of its own.
+        apps.args(["apps", "--engine", engine.as_str(), "--profile", "slow", "--concurrent", "--no-time-limits"]);
+        Verdict::of_exit(apps.status().expect("run regent-chaos"))
+    });
+    verdicts.fold(Verdict::Passed, Verdict::and).assert_passed();
+}
