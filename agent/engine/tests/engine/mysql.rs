@@ -1,0 +1,249 @@
+//! Tests of the MySQL engine against real servers.
+
+mod diverged;
+mod encryption;
+mod faults;
+mod init_connect;
+mod managed_settings;
+mod reclone;
+mod relay_log;
+mod semi_sync;
+mod slow_volume;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use regent_core::EngineKind;
+use regent_engine::{Demoted, Mysql, Upstream};
+use regent_testkit::assert_in_time;
+use sqlx::mysql::MySqlSslMode;
+
+use crate::support;
+use crate::support::cluster::{Cluster, ServerSpec, fastest};
+use crate::support::sql::{ids, insert, query_int, run, wait_for};
+use crate::support::wait::{TIMEOUT, until};
+
+const SECOND: Duration = Duration::from_secs(1);
+const REPL_PASSWORD: &str = "for-replicas";
+/// The latency limit for the first write after a switchover.
+const MAX_LATENCY: Duration = Duration::from_millis(900);
+
+const MYSQL: ServerSpec = ServerSpec {
+    kind: EngineKind::Mysql,
+    engine: |config| Ok(Arc::new(Mysql::new(config)?)),
+    admin_password: r"it's a \ secret",
+    replication_password: REPL_PASSWORD,
+    ssl: MySqlSslMode::Required,
+    server_settings: &[("max_connections", "20")],
+    checks_history: false,
+};
+
+const USER_SETTINGS: ServerSpec = ServerSpec { server_settings: &support::user_settings::SESSION_DEFAULTS, ..MYSQL };
+
+#[tokio::test]
+async fn failover_under_load_loses_no_acknowledged_write() {
+    let cluster = Cluster::serving(&MYSQL, "mysql-failover", 3).await;
+    cluster.semi_sync().await;
+    let writers = cluster.writers(0, 4);
+    writers.progress(200).await;
+    cluster.members[0].host.kill9();
+    let acknowledged = writers.join().await;
+
+    let ((second, freeze2), (third, freeze3)) = tokio::join!(cluster.timed_freeze(1), cluster.timed_freeze(2));
+    let (best, other) = if second.position.contains(&third.position) { (1, 2) } else { (2, 1) };
+    let chosen = if best == 1 { &second } else { &third };
+    assert!(chosen.position.contains(&if best == 1 { third.clone() } else { second.clone() }.position));
+    cluster.wait_promotable(best).await;
+
+    let started = Instant::now();
+    let upstream = Upstream { primary_position: Some(chosen.position.clone()), ..cluster.upstream(best, true) };
+    let rule = cluster.rule(best);
+    let follow = async {
+        let started = Instant::now();
+        cluster.engine(other).follow(&upstream, TIMEOUT).await.expect("follow the new primary");
+        started.elapsed()
+    };
+    let promote = async {
+        let started = Instant::now();
+        cluster.engine(best).promote(&rule, TIMEOUT).await.expect("promote");
+        started.elapsed()
+    };
+    let (promote, follow) = tokio::join!(promote, follow);
+    let both = started.elapsed();
+    let mut app = cluster.client(best).await;
+    let write = Instant::now();
+    insert(&mut app, 1).await.expect("a write on the new primary");
+    println!(
+        "{} acknowledged; freeze {freeze2:.1?} and {freeze3:.1?}, promote {promote:.1?}, follow {follow:.1?}, both {both:.1?}, \
+         the application's connection took until {:.1?}, its first write {:.1?}",
+        acknowledged.len(),
+        write.duration_since(started),
+        write.elapsed()
+    );
+    let ids = ids(&mut app).await;
+    let lost: Vec<&u64> = acknowledged.iter().filter(|id| !ids.contains(id)).collect();
+    assert!(lost.is_empty(), "lost {lost:?}");
+
+    cluster.rejoin(0, best).await;
+    let others: Vec<(u64, bool)> = (1..=3).filter(|id| *id != best as u64 + 1).map(|id| (id, true)).collect();
+    cluster.wait_attached(best, &others).await;
+    cluster.wait_receiver(best, |receiver| receiver.is_none()).await;
+}
+
+#[tokio::test]
+async fn switchover_keeps_every_write_and_is_refused_by_a_table_lock() {
+    let (cluster, refused, write) = support::switchover::check(&MYSQL, "mysql-switchover").await;
+    assert!(refused.detail.contains("blocked by"), "{refused}");
+
+    // A busy machine may be slow once. If writes wait for the former primary's one-second role change, all are slow.
+    let (mut writes, mut old) = (vec![write], 1);
+    while fastest(&writes) >= MAX_LATENCY && writes.len() < 4 {
+        let new = 1 - old;
+        let Demoted::Fenced(position) = cluster.engine(old).demote(TIMEOUT).await.expect("demote") else { panic!("not fenced") };
+        cluster.freeze(new, Some(&position)).await;
+        cluster.engine(new).promote(&cluster.rule(new), TIMEOUT).await.expect("promote");
+        writes.push(support::switchover::first_write(&cluster, old, new, 10 + writes.len() as u64).await.1);
+        old = new;
+    }
+    assert_in_time!(fastest(&writes) < MAX_LATENCY, "first writes waited {writes:?} for the former primary");
+}
+
+#[tokio::test]
+async fn hung_primary_does_not_delay_a_freeze() {
+    let cluster = Cluster::serving(&MYSQL, "mysql-hung", 3).await;
+    cluster.semi_sync().await;
+    let started = Instant::now();
+    cluster.members[0].host.suspend();
+    let (_, took) = cluster.timed_freeze(1).await;
+    let receiver = cluster.status(2).await.receiver.expect("a receiver");
+    assert!(receiver.connected, "the freeze took {took:?}: the other receiver has noticed by now: {receiver:?}");
+    // After `replica_net_timeout` the receiver tries to reconnect to the unresponsive port.
+    cluster.wait_receiver(2, |receiver| receiver.is_some_and(|receiver| !receiver.connected)).await;
+    let noticed = started.elapsed();
+    tokio::time::sleep(Duration::from_millis(1300)).await;
+    let started = Instant::now();
+    cluster.freeze(2, None).await;
+    println!("freeze while connected {took:.1?}; noticed after {noticed:.1?}; freeze while connecting {:.1?}", started.elapsed());
+    // The server does not interrupt a thread that is connecting. A failover after the default stall tolerance comes first.
+    assert!(noticed > 5 * SECOND, "{noticed:?}");
+    cluster.members[0].host.resume();
+}
+
+#[tokio::test]
+async fn init_scripts_and_root_account_work_as_in_the_official_image() {
+    support::scripts::check_mysql_family(&MYSQL, "mysql-scripts").await;
+}
+
+#[tokio::test]
+async fn routine_locks_are_tolerated_and_events_survive_failover() {
+    support::routine::locks_and_events(&MYSQL, "mysql-everyday").await;
+}
+
+#[tokio::test]
+async fn storage_engines_that_a_clone_skips_are_disabled() {
+    let cluster = Cluster::serving(&MYSQL, "mysql-engines", 1).await;
+    let mut app = cluster.client(0).await;
+    for engine in ["MyISAM", "MEMORY", "ARCHIVE"] {
+        let sql = format!("CREATE TABLE lost (id INT NOT NULL) ENGINE = {engine}");
+        // Some SQL modes substitute InnoDB, which is fine too.
+        let created = run(&mut app, &sql).await.is_ok();
+        let other = "SELECT COUNT(*) FROM information_schema.tables WHERE table_name = 'lost' AND engine <> 'InnoDB'";
+        assert_eq!(query_int(&mut app, other).await, 0, "{engine}, made: {created}");
+        run(&mut app, "DROP TABLE IF EXISTS lost").await.expect("drop");
+    }
+}
+
+#[tokio::test]
+async fn member_restored_from_an_old_snapshot_receives_its_own_writes_again() {
+    let (cluster, followed) = support::routine::old_snapshot(&MYSQL, "mysql-old-disk").await;
+    followed.expect("follow");
+    wait_for(&mut cluster.admin(0).await, "SELECT SUM(id) FROM app_db.t", 3).await;
+}
+
+#[tokio::test]
+async fn stopped_applier_is_restarted_without_data_loss() {
+    support::routine::stopped_applier(&MYSQL, "mysql-stopped", "STOP REPLICA SQL_THREAD").await;
+}
+
+#[tokio::test]
+async fn demotion_position_is_final() {
+    support::switchover::check_final_position(&MYSQL, "mysql-final").await;
+}
+
+#[tokio::test]
+async fn replica_reconnects_at_max_connections() {
+    support::connection_slots::check(&MYSQL, "mysql-places").await;
+}
+
+#[tokio::test]
+async fn commit_throttle_delays_commits_and_restores_user_settings() {
+    support::throttle::check(&MYSQL, "mysql-brake").await;
+}
+
+#[tokio::test]
+async fn unarchived_binlogs_are_retained_past_expiry() {
+    support::binlog_retention::check(&MYSQL, "mysql-kept").await;
+}
+
+#[tokio::test]
+async fn accounts_have_separate_privileges_and_old_password_works_until_expiry() {
+    support::user_accounts::check(&MYSQL, "mysql-people").await;
+}
+
+#[tokio::test]
+async fn lost_passwords_are_reset_and_servers_resume() {
+    support::password_reset::check(&MYSQL, "mysql-renewed").await;
+}
+
+#[tokio::test]
+async fn user_settings_and_policies_do_not_affect_agent_sessions_or_accounts() {
+    let policy = "INSTALL COMPONENT 'file://component_validate_password'; SET GLOBAL authentication_policy = '*,*,', \
+         GLOBAL password_require_current = ON, GLOBAL default_password_lifetime = 1";
+    let writes = ["SET GLOBAL super_read_only = OFF", "SET GLOBAL super_read_only = ON"];
+    let cluster = support::user_settings::check(&USER_SETTINGS, "mysql-habits", policy, writes).await;
+
+    // A driver without TLS logs in as it did before the change of primary.
+    let config = &cluster.members[0].config;
+    let mut login = cluster.members[0].host.command("mysql");
+    login.args(["--no-defaults", "--ssl-mode=DISABLED", "-h127.0.0.1", "-uapp", "-papp", "-e", "SELECT 1"]);
+    login.arg(format!("-P{}", config.port));
+    until("a login without TLS", async || match login.output().expect("run the client") {
+        output if output.status.success() => Ok(()),
+        output => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+    })
+    .await;
+
+    // Persisted settings apply, except those that Regent manages.
+    let persisted = "SET PERSIST long_query_time = 3; SET PERSIST sync_relay_log = 10000; SET PERSIST_ONLY read_only = OFF; \
+         SET PERSIST_ONLY super_read_only = OFF; SET PERSIST_ONLY rpl_semi_sync_source_timeout = 1";
+    run(&mut cluster.admin(0).await, persisted).await.expect("persist");
+    cluster.members[0].host.kill9();
+    cluster.start(0).await;
+    let status = cluster.status(0).await;
+    assert!(!status.writable && !status.open, "{status:?}");
+    let check = "SELECT @@long_query_time = 3 AND @@sync_relay_log = 1 AND @@rpl_semi_sync_source_timeout = 4294967295";
+    assert_eq!(query_int(&mut cluster.admin(0).await, check).await, 1);
+}
+
+#[tokio::test]
+async fn consistency_check_finds_differences_without_false_alarms() {
+    support::consistency::check(
+        &MYSQL,
+        "mysql-compared",
+        ["SET GLOBAL super_read_only = OFF", "SET GLOBAL super_read_only = ON"],
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
+    support::tls::check_replication_tls(&MYSQL, "mysql-wired").await;
+}
+
+#[tokio::test]
+async fn the_released_interface_copies_a_table() {
+    let cluster = Cluster::serving(&MYSQL, "mysql-released", 1).await;
+    insert(&mut cluster.client(0).await, 7).await.expect("write");
+    support::released::copy_table(cluster.engine(0), &cluster.members[0].host, "app_db.t", async {}).await;
+    wait_for(&mut cluster.client(0).await, "SELECT COUNT(*) FROM copied.t WHERE id = 7", 1).await;
+}

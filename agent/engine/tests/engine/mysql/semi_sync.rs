@@ -1,0 +1,123 @@
+//! Semi-synchronous replication: commits wait for replicas, and are released only on purpose.
+
+use std::time::{Duration, Instant};
+
+use regent_core::MemberId;
+use regent_engine::{Fault, SyncRule};
+use regent_testkit::InTime as _;
+
+use super::{MYSQL, SECOND};
+use crate::support::cluster::Cluster;
+use crate::support::sql::{hangs, insert, query_int, run, wait_for};
+use crate::support::wait::TIMEOUT;
+
+#[tokio::test]
+async fn fence_closes_sessions_and_releases_no_waiting_commit() {
+    let cluster = Cluster::serving(&MYSQL, "mysql-fence", 2).await;
+    cluster.semi_sync().await;
+    let mut idle = cluster.client(0).await;
+    let mut app = cluster.client(0).await;
+    insert(&mut app, 1).await.expect("write");
+    cluster.freeze(1, None).await;
+    assert!(hangs(&mut app, 2).await, "a commit that nobody acknowledged returned");
+    cluster.wait_blocked_commit(0).await;
+    let write = Instant::now();
+    cluster.engine(0).probe_write(TIMEOUT).await.expect("a local write while commits wait");
+    let write = write.elapsed();
+
+    let started = Instant::now();
+    let error = cluster.engine(0).soft_fence(TIMEOUT).await.expect_err("a fence with waiting commits asks for the kill");
+    assert_eq!(error.fault, Fault::Refused, "{error}");
+    println!("local write {write:.1?}; fence with a waiting commit answered in {:.1?}", started.elapsed());
+    assert!(insert(&mut idle, 3).await.is_err(), "a client wrote after the fence");
+    assert!(cluster.try_client(0).await.is_err(), "a client got in after the fence");
+    assert_eq!(query_int(&mut cluster.admin(0).await, "SELECT COUNT(*) FROM t").await, 1, "the fence committed what waited");
+    cluster.members[0].host.kill9();
+
+    // Without waiting commits, the fence needs no kill.
+    cluster.engine(1).promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
+    insert(&mut cluster.client(1).await, 4).await.expect("write");
+    let started = Instant::now();
+    cluster.engine(1).soft_fence(TIMEOUT).await.expect("fence");
+    println!("fence {:.1?}", started.elapsed());
+    let status = cluster.status(1).await;
+    assert!(!status.writable && !status.open, "{status:?}");
+}
+
+#[tokio::test]
+async fn degrading_releases_commits_and_return_to_sync_needs_an_acknowledged_marker() {
+    let cluster = Cluster::serving(&MYSQL, "mysql-degrade", 2).await;
+    let primary = cluster.engine(0);
+    cluster.semi_sync().await;
+    cluster.freeze(1, None).await;
+    let mut app = cluster.client(0).await;
+    let waiting = tokio::spawn(async move { insert(&mut app, 1).await });
+    let mut admin = cluster.admin(0).await;
+    wait_for(
+        &mut admin,
+        "SELECT VARIABLE_VALUE FROM performance_schema.global_status \
+         WHERE VARIABLE_NAME = 'Rpl_semi_sync_source_wait_sessions'",
+        1,
+    )
+    .await;
+    let error = primary.confirm_rule(SECOND).await.expect_err("a marker without a replica");
+    assert_eq!(error.fault, Fault::Timeout, "{error}");
+    let error = primary.confirm_rule(4 * SECOND).await.expect_err("a second marker without a replica");
+    assert_eq!(error.fault, Fault::Timeout, "{error}");
+    assert!(!waiting.is_finished());
+
+    primary.set_rule(&SyncRule::none(), TIMEOUT).await.expect("degrade");
+    tokio::time::timeout(TIMEOUT, waiting).await.in_time("released").expect("task").expect("committed");
+
+    cluster.follow(1, 0, true).await.expect("follow");
+    primary.set_rule(&cluster.rule(0), TIMEOUT).await.expect("rule");
+    let min_position = primary.confirm_rule(TIMEOUT).await.expect("confirm");
+    assert!(cluster.position(1).await.contains(&min_position), "the replica lacks the floor");
+    // Leave and rejoin the sync set. The flag is in effect when `follow` returns.
+    for acknowledges in [false, true] {
+        cluster.follow(1, 0, acknowledges).await.expect("follow");
+        let receiver = cluster.status(1).await.receiver.expect("a receiver");
+        assert_eq!(receiver.acknowledges, acknowledges, "{receiver:?}");
+        cluster.wait_attached(0, &[(2, acknowledges)]).await;
+        let mut app = cluster.client(0).await;
+        let timeout = if acknowledges { TIMEOUT } else { 3 * SECOND };
+        let started = Instant::now();
+        let written = tokio::time::timeout(timeout, insert(&mut app, 10 + u64::from(acknowledges))).await;
+        assert_eq!(written.is_ok(), acknowledges);
+        // The server may take a second to notice a reconnected replica.
+        println!("acknowledges: {acknowledges}, write {:.1?}", started.elapsed());
+    }
+}
+
+#[tokio::test]
+async fn an_excluded_member_cannot_acknowledge_until_it_is_included() {
+    let cluster = Cluster::serving(&MYSQL, "mysql-exclude", 2).await;
+    cluster.semi_sync().await;
+    let primary = cluster.engine(0);
+    let before = cluster.position(0).await;
+    primary.exclude(MemberId(2), TIMEOUT).await.expect("exclude");
+    primary.exclude(MemberId(2), TIMEOUT).await.expect("exclude twice");
+    primary.exclude(MemberId(9), TIMEOUT).await.expect("exclude a member without an account");
+    assert!(primary.attached(TIMEOUT).await.expect("attached").is_empty());
+    assert!(hangs(&mut cluster.client(0).await, 1).await, "an excluded member acknowledged");
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    assert!(primary.attached(TIMEOUT).await.expect("attached").is_empty(), "it came back by itself");
+
+    primary.include(MemberId(3), TIMEOUT).await.expect("include a new member");
+    // A later password policy that Regent's password violates must not lock a member out.
+    let policy = "SET sql_log_bin = 0; INSTALL COMPONENT 'file://component_validate_password'";
+    run(&mut cluster.admin(0).await, policy).await.expect("a policy");
+    primary.include(MemberId(2), TIMEOUT).await.expect("include");
+    cluster.follow(1, 0, true).await.expect("follow");
+    insert(&mut cluster.client(0).await, 2).await.expect("acknowledged again");
+    let mut admin = cluster.admin(0).await;
+    wait_for(&mut admin, "SELECT COUNT(*) FROM app_db.t", 2).await;
+    assert_eq!(before.missing_from(&cluster.position(0).await), Some(2), "accounts left a trace in the history");
+    // The new member's account was created outside the binlog, so the other server creates it on promotion.
+    cluster.members[0].host.kill9();
+    cluster.freeze(1, None).await;
+    let rule = SyncRule { required_acks: 0, others: vec![MemberId(1), MemberId(3)] };
+    cluster.engine(1).promote(&rule, TIMEOUT).await.expect("promote");
+    let sql = "SELECT COUNT(*) FROM mysql.user WHERE user = 'regent_m3'";
+    assert_eq!(query_int(&mut cluster.admin(1).await, sql).await, 1);
+}

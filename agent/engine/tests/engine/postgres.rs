@@ -1,0 +1,370 @@
+//! PostgreSQL 17, real servers: three members, crashes, switchovers, the sync set.
+
+mod cdc;
+mod client_auth;
+mod cluster;
+mod consistency;
+mod customization;
+mod managed_settings;
+mod password_reset;
+mod recovery_conflict;
+mod rewind;
+mod scripts;
+mod slow_reader;
+mod slow_volume;
+mod subxid_overflow;
+mod sync_bypass;
+mod tablespaces;
+mod tls;
+mod torn_timeline;
+mod user_accounts;
+mod wal_archive;
+mod wal_replay;
+mod wal_retention;
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use cluster::{Cluster, Member, Writers, app, bulk_write, config, count};
+use regent_core::MemberId;
+use regent_engine::{Config, Demoted, Engine, Fault, Postgres, Secret, SyncRule};
+use sqlx::Connection as _;
+
+use crate::support;
+use crate::support::wait::{TIMEOUT, until};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failover_under_load_loses_no_acknowledged_write() {
+    let mut cluster = Cluster::new("pg-kill", 3).await;
+    let writers = Writers::new(cluster.members[0].port, 6);
+    let mut followed = 0;
+    for round in 0..4 {
+        let old = cluster.primary;
+        let bulk = tokio::spawn(bulk_write(cluster.members[old].port));
+        writers.progress(300, "before the kill").await;
+        cluster.members[old].kill_tree();
+        bulk.await.expect("the bulk writer");
+        let ms = cluster.fail_over().await;
+        writers.port.store(u64::from(cluster.members[cluster.primary].port), Ordering::Relaxed);
+        writers.progress(100, "after the failover").await;
+        followed += u32::from(cluster.rejoin(old).await);
+        cluster.wait_attached(0).await;
+        println!("round {round}: writable after {ms:.0} ms, {} writes acknowledged so far", writers.count());
+    }
+    let acknowledged = writers.verify().await;
+    println!("{acknowledged} acknowledged writes, none lost; {followed} of 4 former primaries could follow");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_database_and_its_clone_have_the_documented_wal_sizes() {
+    let cluster = Cluster::new("pg-wal-room", 2).await;
+    for member in &cluster.members {
+        let sql = "SELECT current_setting('min_wal_size') || ' ' || current_setting('max_wal_size')";
+        let sizes: String = sqlx::query_scalar(sql).fetch_one(&mut cluster::superuser(member.port).await).await.expect("ask");
+        assert_eq!(sizes, "80MB 1GB");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn twenty_promotions_in_a_row_show_no_stall() {
+    let mut cluster = Cluster::new("pg-promote", 2).await;
+    let mut times = Vec::new();
+    for _ in 0..20 {
+        let old = cluster.primary;
+        let new = 1 - old;
+        cluster.members[old].kill_tree();
+        let started = Instant::now();
+        let member = &cluster.members[new];
+        // Freeze and promote right after the primary dies, as every caller does. That is when a single promote request can be
+        // missed.
+        member.engine.freeze(&member.host, None, TIMEOUT).await.expect("freeze");
+        if let Err(error) = member.engine.promote(&SyncRule::none(), TIMEOUT).await {
+            panic!("promote: {error}; the server's log ends with:\n{}", member.host.log_tail());
+        }
+        times.push(started.elapsed().as_secs_f64() * 1000.0);
+        cluster.primary = new;
+        // Nothing was written, so the former primary either follows the new one or is recloned.
+        cluster.rejoin(old).await;
+        cluster.wait_attached(0).await;
+    }
+    times.sort_by(f64::total_cmp);
+    println!("promotions: p50 {:.0} ms, max {:.0} ms", times[10], times[19]);
+    // A missed promote request adds five seconds. The slowest run is ignored, because the disk may stall once.
+    assert!(times[18] < 5000.0, "{times:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_switchover_ends_at_the_final_position_and_the_old_primary_follows() {
+    let mut cluster = Cluster::new("pg-switch", 3).await;
+    let writers = Writers::new(cluster.members[0].port, 4);
+    for round in 0..2 {
+        writers.progress(200, "before the switchover").await;
+        let (old, new) = (cluster.primary, cluster.replicas()[0]);
+        let started = Instant::now();
+        cluster.members[old].engine.prepare_stop(TIMEOUT).await.expect("checkpoint");
+        let gap = Instant::now();
+        assert_eq!(cluster.members[old].engine.demote(TIMEOUT).await, Ok(Demoted::StopIt));
+        cluster.members[old].stop().await;
+        let stopped = gap.elapsed();
+        let last = cluster.members[old].engine.stopped_position(&cluster.members[old].host).await.expect("read the end");
+        let last = last.expect("a clean stop");
+        let target = &cluster.members[new];
+        let state = target.engine.freeze(&target.host, Some(&last), TIMEOUT).await.expect("freeze");
+        assert!(state.position.contains(&last), "round {round}: the target holds {} and not {last}", state.position);
+        let frozen = gap.elapsed();
+        target.engine.promote(&target.rule(1, 3), TIMEOUT).await.expect("promote");
+        println!(
+            "switchover: stopped {stopped:?}, frozen {frozen:?}, writable {:?}, whole {:?}",
+            gap.elapsed(),
+            started.elapsed()
+        );
+        cluster.primary = new;
+        writers.port.store(u64::from(cluster.members[new].port), Ordering::Relaxed);
+        let third = cluster.replicas().into_iter().find(|index| *index != old).expect("a third");
+        cluster.follow(third, true).await;
+        assert!(cluster.rejoin(old).await, "the stopped primary is on the new history");
+        cluster.wait_attached(0).await;
+    }
+    println!("{} acknowledged writes, none lost", writers.verify().await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_former_primary_with_writes_beyond_the_fork_has_diverged() {
+    let mut cluster = Cluster::new("pg-fork", 2).await;
+    // The replica stops receiving, and the primary keeps writing.
+    cluster.members[1].freeze().await;
+    cluster.members[0].engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
+    let writers = Writers::new(cluster.members[0].port, 2);
+    writers.progress(50, "alone").await;
+    writers.verify().await;
+    cluster.members[0].kill_tree();
+    cluster.members[1].engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
+    cluster.primary = 1;
+    cluster.members[0].host.start(&cluster.members[0].engine).await;
+    let state = cluster.members[0].freeze().await;
+    let promoted = cluster.members[1].engine.status(TIMEOUT).await.expect("status").position;
+    assert!(!promoted.contains(&state.position), "{promoted} does not contain {}", state.position);
+    let mut upstream = cluster.upstream(true);
+    upstream.primary_position = Some(promoted);
+    let refused = cluster.members[0].engine.follow(&upstream, TIMEOUT).await.expect_err("diverged");
+    assert_eq!(refused.fault, Fault::Diverged, "{refused}");
+    // Without the primary's position, the engine detects the divergence by querying the source when streaming fails.
+    cluster.follow(0, true).await;
+    let started = Instant::now();
+    let error = until("what the source says", async || {
+        let receiver = cluster.members[0].engine.status(TIMEOUT).await.expect("status").receiver.expect("a receiver");
+        if receiver.diverged { Ok(receiver.error) } else { Err(format!("{receiver:?}\n{}", cluster.logs())) }
+    })
+    .await;
+    println!("found out after {:?}: {error}", started.elapsed());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_sync_set_is_degraded_restored_and_narrowed() {
+    let mut cluster = Cluster::new("pg-sync", 3).await;
+    let writers = Writers::new(cluster.members[0].port, 3);
+    writers.progress(50, "in sync").await;
+    let primary = &cluster.members[0];
+    let min_lsn = primary.engine.confirm_rule(TIMEOUT).await.expect("the rule is in force");
+    assert!(primary.engine.status(TIMEOUT).await.expect("status").position.contains(&min_lsn));
+    // No replica acknowledges, so commits wait until they are released.
+    cluster.follow(1, false).await;
+    cluster.follow(2, false).await;
+    until("commits that wait", async || match primary.engine.status(TIMEOUT).await.expect("a look is not held up") {
+        status if status.waiting_commits >= 3 => Ok(()),
+        status => Err(format!("{status:?}")),
+    })
+    .await;
+    // The last acknowledgements of the former receivers may still be in flight.
+    until("no acknowledgement by an asynchronous member", async || {
+        let before = writers.count();
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        if writers.count() == before { Ok(()) } else { Err(format!("{before}, {} writes", writers.count())) }
+    })
+    .await;
+    primary.engine.probe_write(TIMEOUT).await.expect("a local write does not wait");
+    let refused = primary.engine.confirm_rule(Duration::from_millis(300)).await.expect_err("nobody acknowledges");
+    assert_eq!(refused.fault, Fault::Timeout, "{refused}");
+    primary.engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
+    writers.progress(50, "degraded").await;
+    assert!(primary.engine.attached(TIMEOUT).await.expect("attached").iter().all(|replica| !replica.acknowledges));
+    // Return to sync mode: enable acknowledgements, set the rule, confirm it, and check the minimum promotion position.
+    cluster.follow(1, true).await;
+    cluster.follow(2, true).await;
+    cluster.wait_attached(0).await;
+    primary.engine.set_rule(&primary.rule(2, 3), TIMEOUT).await.expect("set the rule");
+    let min_lsn = primary.engine.confirm_rule(TIMEOUT).await.expect("the rule is in force");
+    for index in [1, 2] {
+        let received = cluster.members[index].engine.status(TIMEOUT).await.expect("status").position;
+        assert!(received.contains(&min_lsn), "k = 2: both hold the floor {min_lsn}, not {received}");
+    }
+    // An excluded replica cannot reattach by itself.
+    primary.engine.set_rule(&primary.rule(1, 3), TIMEOUT).await.expect("set the rule");
+    let mut rewind = tls::plain_login(primary.port).await.expect("a session as pg_rewind has one");
+    primary.engine.exclude(MemberId(2), TIMEOUT).await.expect("exclude");
+    sqlx::raw_sql("SELECT 1").execute(&mut rewind).await.expect("what cannot acknowledge goes on");
+    drop(rewind);
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    let attached = primary.engine.attached(TIMEOUT).await.expect("attached");
+    assert!(attached.iter().all(|replica| replica.member != MemberId(2)), "{attached:?}");
+    writers.progress(50, "with one replica").await;
+    primary.engine.include(MemberId(2), TIMEOUT).await.expect("include");
+    primary.engine.include(MemberId(9), TIMEOUT).await.expect("include a newcomer");
+    cluster.wait_attached(0).await;
+    // Whichever replica is promoted has the minimum promotion position.
+    let min_lsn = cluster.members[0].engine.confirm_rule(TIMEOUT).await.expect("the rule is in force");
+    cluster.members[0].kill_tree();
+    cluster.fail_over().await;
+    let position = cluster.members[cluster.primary].engine.status(TIMEOUT).await.expect("status").position;
+    assert!(position.contains(&min_lsn), "{position} lacks the floor {min_lsn}");
+    writers.port.store(u64::from(cluster.members[cluster.primary].port), Ordering::Relaxed);
+    println!("{} acknowledged writes, none lost", writers.verify().await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_frozen_replica_receives_nothing_after_a_restart() {
+    let cluster = Cluster::new("pg-frozen", 2).await;
+    let (primary, replica) = (&cluster.members[0], &cluster.members[1]);
+    let frozen = replica.freeze().await.position;
+    assert_eq!(replica.freeze().await.position, frozen, "freezing is safe to repeat");
+    primary.engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
+    let writers = Writers::new(primary.port, 2);
+    writers.progress(50, "without the replica").await;
+    replica.kill_tree();
+    replica.host.start(&replica.engine).await;
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    let again = replica.freeze().await.position;
+    assert_eq!(again, frozen, "nothing was received, and nothing that was held is missing");
+    let status = replica.engine.status(TIMEOUT).await.expect("status");
+    assert!(!status.writable && !status.open && status.receiver.is_none(), "{status:?}");
+    assert!(app(replica.port).await.is_err(), "a started server is closed to clients");
+    replica.engine.admit_clients(true, TIMEOUT).await.expect("open");
+    let reader = app(replica.port).await.expect("an admitted client");
+    replica.engine.admit_clients(false, TIMEOUT).await.expect("close");
+    assert!(app(replica.port).await.is_err(), "closed again");
+    drop(reader);
+    cluster.follow(1, true).await;
+    cluster.wait_attached(0).await;
+    // The former primary, restarted in place: replays, stays closed, is promoted to a new timeline.
+    let before = count(primary.port).await;
+    writers.verify().await;
+    primary.kill_tree();
+    primary.host.start(&primary.engine).await;
+    let replayed = primary.freeze().await.position;
+    assert!(app(primary.port).await.is_err(), "closed until it is appointed");
+    let started = Instant::now();
+    primary.engine.promote(&primary.rule(1, 2), TIMEOUT).await.expect("promote in place");
+    println!("restart in place: promoted in {:?}", started.elapsed());
+    let after = primary.engine.status(TIMEOUT).await.expect("status");
+    assert!(after.writable && after.open && after.position.contains(&replayed), "{after:?}");
+    assert!(count(primary.port).await >= before);
+    primary.engine.promote(&primary.rule(1, 2), TIMEOUT).await.expect("promoting again changes nothing");
+    cluster.wait_attached(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn faults_are_classified() {
+    let cluster = Cluster::new("pg-faults", 1).await;
+    let primary = &cluster.members[0];
+    primary.engine.probe_connect(TIMEOUT).await.expect("a connection");
+    primary.engine.probe_write(TIMEOUT).await.expect("a write");
+    let fence = primary.engine.soft_fence(TIMEOUT).await.expect_err("no fence in place");
+    assert_eq!(fence.fault, Fault::Refused);
+    // Clients take all their connection slots. The agent uses reserved ones.
+    let mut clients = Vec::new();
+    loop {
+        match app(primary.port).await {
+            Ok(client) => clients.push(client),
+            Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some("53300") => break,
+            Err(error) => panic!("after {} connections: {error}", clients.len()),
+        }
+        assert!(clients.len() < 200, "no limit");
+    }
+    primary.engine.status(TIMEOUT).await.expect("a look with all client slots taken");
+    primary.engine.probe_connect(TIMEOUT).await.expect("a reserved slot");
+    primary.engine.probe_write(TIMEOUT).await.expect("a write with all client slots taken");
+    for client in clients {
+        let _ = client.close().await;
+    }
+    let mut wrong = config(&primary.host, primary.id, primary.port);
+    wrong.admin_password = Secret::new("wrong");
+    let denied = Postgres::new(wrong).expect("a configuration").status(TIMEOUT).await.expect_err("denied");
+    assert_eq!(denied.fault, Fault::Denied, "{denied}");
+    primary.host.suspend();
+    assert_eq!(primary.engine.knock(Duration::from_millis(300)).await.expect_err("a hang").fault, Fault::Timeout);
+    let hang = primary.engine.probe_connect(Duration::from_millis(300)).await.expect_err("a hang");
+    assert_eq!(hang.fault, Fault::Timeout, "{hang}");
+    primary.host.resume();
+    primary.engine.probe_connect(TIMEOUT).await.expect("it goes on");
+    primary.engine.knock(TIMEOUT).await.expect("it answers");
+    let twice = {
+        primary.stop().await;
+        primary.engine.initialise(&primary.host, &[MemberId(1)]).await.expect_err("in use")
+    };
+    assert_eq!(twice.fault, Fault::Refused, "{twice}");
+    let gone = primary.engine.status(TIMEOUT).await.expect_err("nobody listens");
+    assert_eq!(gone.fault, Fault::Unreachable, "{gone}");
+}
+
+/// A standby's limits must be at least those that its primary had. Otherwise, lowering one would keep every restarted server down.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn server_with_lowered_settings_starts_with_the_required_values() {
+    let cluster = Cluster::new("pg-lowered", 2).await;
+    let replica = &cluster.members[1];
+    replica.stop().await;
+    let lower = vec![("max_connections".to_owned(), "20".to_owned())];
+    let engine = Postgres::new(Config { server_settings: lower, ..config(&replica.host, replica.id, replica.port) });
+    let engine = engine.expect("an engine");
+    replica.host.launch(&engine).await;
+    until("it ends", async || replica.host.pid().map_or(Ok(()), |pid| Err(format!("{pid} runs")))).await;
+    engine.heed(&replica.host.log_tail());
+    replica.host.start(&engine).await;
+}
+
+/// The member with the higher settings is promoted. The other one keeps receiving, but pauses replay.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_with_lower_settings_than_its_primary_reports_it_and_recovers_on_restart() {
+    let mut cluster = Cluster::new("pg-raised", 2).await;
+    let next = &cluster.members[1];
+    let higher = vec![("max_connections".to_owned(), "40".to_owned())];
+    let engine = Postgres::new(Config { server_settings: higher, ..config(&next.host, next.id, next.port) });
+    let engine = engine.expect("an engine");
+    next.stop().await;
+    next.host.start(&engine).await;
+    engine.follow(&cluster.upstream(true), TIMEOUT).await.expect("follow");
+    cluster.wait_attached(0).await;
+    cluster.members[0].stop().await;
+    engine.freeze(&next.host, None, TIMEOUT).await.expect("freeze");
+    engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
+    cluster.primary = 1;
+
+    let replica = &cluster.members[0];
+    replica.host.start(&replica.engine).await;
+    cluster.follow(0, true).await;
+    until("the replica to say why", async || match replica.engine.status(TIMEOUT).await.expect("status").receiver {
+        Some(receiver) if receiver.connected && receiver.error.contains("max_connections") => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+    replica.stop().await;
+    replica.host.launch(&replica.engine).await;
+    until("it ends", async || replica.host.pid().map_or(Ok(()), |pid| Err(format!("{pid} runs")))).await;
+    replica.engine.heed(&replica.host.log_tail());
+    replica.host.start(&replica.engine).await;
+    cluster.follow(0, true).await;
+    cluster.wait_attached(0).await;
+    replica.freeze().await;
+}
+
+#[tokio::test]
+async fn the_released_interface_copies_a_table() {
+    let cluster = Cluster::new("pg-released", 2).await;
+    let primary = &cluster.members[0];
+    let mut client = cluster::app(primary.port).await.expect("connect");
+    sqlx::raw_sql("CREATE TABLE one AS SELECT 7 AS id").execute(&mut client).await.expect("a table");
+    let table: String = sqlx::query_scalar("SELECT current_database() || '.one'").fetch_one(&mut client).await.expect("its name");
+    // The dump moves the table on its source, which here is the target too.
+    let clear = async { sqlx::raw_sql("DROP SCHEMA copied CASCADE").execute(&mut client).await.expect("drop") };
+    support::released::copy_table(&primary.engine, &primary.host, &table, clear).await;
+    assert_eq!(sqlx::query_scalar::<_, i32>("SELECT id FROM copied.one").fetch_one(&mut client).await.expect("read"), 7);
+}

@@ -1,0 +1,60 @@
+//! Resetting lost passwords on existing data.
+
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+
+use regent_engine::{Config, Engine as _, Host as _, Postgres, Secret, SyncRule};
+use regent_supervisor::protocol::Rpc;
+
+use super::cluster::{Cluster, config};
+use crate::support::TestHost;
+use crate::support::wait::TIMEOUT;
+
+/// Makes a member's sockets available at the path that its server uses, as in a pod.
+pub(crate) struct SocketLink(PathBuf);
+
+impl SocketLink {
+    pub(crate) fn new(host: &TestHost) -> Self {
+        let dir = host.run_dir();
+        std::fs::create_dir_all(dir.parent().expect("a member's folder")).expect("make it");
+        symlink(host.real_path(&dir), &dir).expect("link to the sockets");
+        Self(dir)
+    }
+}
+
+impl Drop for SocketLink {
+    fn drop(&mut self) {
+        let _result = std::fs::remove_file(&self.0);
+        // Remove the member's directory, and the test's once it is empty.
+        for dir in self.0.ancestors().skip(1).take(2) {
+            let _result = std::fs::remove_dir(dir);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_passwords_are_reset_and_servers_resume() {
+    let mut cluster = Cluster::new("pg-renewed", 2).await;
+    let _links: Vec<SocketLink> = cluster.members.iter().map(|member| SocketLink::new(&member.host)).collect();
+    for index in [1, 0] {
+        let member = &mut cluster.members[index];
+        member.kill_tree();
+        let before = config(&member.host, member.id, member.port);
+        // The application's password is unchanged, because it was not generated for the cluster.
+        let reset = Config { admin_password: Secret::new("an'other"), replication_password: Secret::new("third"), ..before };
+        member.engine = Postgres::new(reset).expect("an engine");
+        let renewal = member.engine.renew(&Secret::new("made"));
+        member.host.ask(Rpc::Start(renewal.start), TIMEOUT).await.expect("start the server");
+        member.host.wait_ready(&member.engine).await;
+    }
+    let primary = &cluster.members[0].engine;
+    primary.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
+    primary.probe_connect(TIMEOUT).await.expect("the agent's new password");
+    cluster.follow(1, true).await;
+    cluster.wait_attached(0).await;
+    super::app(cluster.members[0].port).await.expect("the application's own password");
+    // The new passwords have replicated, so the replica now starts normally.
+    cluster.members[1].stop().await;
+    cluster.members[1].host.start(&cluster.members[1].engine).await;
+    cluster.members[1].engine.probe_connect(TIMEOUT).await.expect("the agent's new password");
+}

@@ -1,0 +1,171 @@
+//! Rewinding members whose histories have diverged.
+
+use regent_core::Position;
+use regent_engine::{Donor, Engine as _, Fault, Host as _, SyncRule};
+use regent_supervisor::protocol::{Job, Rpc, RpcReply};
+
+use super::{Cluster, app, count};
+use crate::support::wait::{TIMEOUT, until};
+
+async fn write(port: u16, first: i64) {
+    let mut connection = app(port).await.expect("connect as the application");
+    let sql = format!("INSERT INTO t SELECT generate_series({first}, {first} + 99)");
+    sqlx::raw_sql(sqlx::AssertSqlSafe(sql)).execute(&mut connection).await.expect("write");
+}
+
+/// Three members that each wrote different rows as an isolated primary. The second one remains the primary.
+async fn diverged(name: &str) -> Cluster {
+    let mut cluster = Cluster::new(name, 3).await;
+    let written = cluster.members[0].engine.status(TIMEOUT).await.expect("what the primary holds").position;
+    for replica in &cluster.members[1..] {
+        // Commits wait for only one replica, so the other may not have the table yet.
+        replica.engine.freeze(&replica.host, Some(&written), TIMEOUT).await.expect("freeze");
+    }
+    cluster.members[0].engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
+    write(cluster.members[0].port, 1000).await;
+    cluster.members[0].kill_tree();
+    for (replica, (first, epoch)) in cluster.members[1..].iter().zip([(2000, 3), (3000, 4)]) {
+        replica.engine.pass_timelines(&replica.host, epoch, TIMEOUT).await.expect("a timeline of its own");
+        replica.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
+        write(replica.port, first).await;
+    }
+    cluster.primary = 1;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn diverged_members_are_rewound_and_unreachable_donor_changes_nothing() {
+    let cluster = diverged("pg-rewound").await;
+    let donor = cluster.donor();
+    let old = &cluster.members[0];
+    old.host.start(&old.engine).await;
+    old.stop().await;
+
+    let unreachable = Donor { port: 1, ..donor.clone() };
+    old.engine.rewind(&old.host, &unreachable).await.expect_err("nobody is there");
+    let untouched = old.host.ask(Rpc::Run(Job::Inspect), TIMEOUT).await.expect("inspect");
+    assert!(matches!(untouched, RpcReply::Inspected { empty: false, .. }), "{untouched:?}");
+
+    old.engine.rewind(&old.host, &donor).await.unwrap_or_else(|error| panic!("{error}\n{}", cluster.logs()));
+    old.host.start(&old.engine).await;
+    cluster.follow(0, true).await;
+    cluster.wait_attached(1).await;
+    old.engine.admit_clients(true, TIMEOUT).await.expect("admit");
+    let primary = &cluster.members[1];
+    primary.engine.set_rule(&primary.rule(1, 3), TIMEOUT).await.expect("wait for it");
+    write(primary.port, 4000).await;
+    assert_eq!((count(old.port).await, count(primary.port).await), (200, 200), "its own rows are gone, the primary's are there");
+
+    // The third member forked from the same timeline at the same LSN as the primary.
+    let third = &cluster.members[2];
+    third.stop().await;
+    third.engine.rewind(&third.host, &donor).await.unwrap_or_else(|error| panic!("{error}\n{}", cluster.logs()));
+    third.host.start(&third.engine).await;
+    cluster.follow(2, true).await;
+    cluster.wait_attached(0).await;
+    assert_eq!(count(primary.port).await, 200);
+}
+
+/// Kills the primary and freezes both replicas. Returns their indexes, the more advanced one first.
+async fn kill_and_freeze(cluster: &Cluster) -> (usize, usize) {
+    cluster.members[0].kill_tree();
+    let (second, third) = (cluster.members[1].freeze().await.position, cluster.members[2].freeze().await.position);
+    if second.contains(&third) { (1, 2) } else { (2, 1) }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_follow_across_skipped_timeline_ids() {
+    let mut cluster = Cluster::new("pg-passed", 3).await;
+    let (next, other) = kill_and_freeze(&cluster).await;
+    let primary = &cluster.members[next];
+    primary.engine.pass_timelines(&primary.host, 6, TIMEOUT).await.expect("pass over three");
+    // The startup process keeps polling for newer timelines, and must not switch to a placeholder.
+    primary.freeze().await;
+    primary.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
+    cluster.primary = next;
+    assert_eq!(timeline(&cluster, next).await, 6);
+    cluster.follow(other, true).await;
+    cluster.wait_attached(1).await;
+    write(cluster.members[next].port, 1000).await;
+
+    // The placeholder history files were replicated, and must not prevent a start.
+    let replica = &cluster.members[other];
+    replica.kill_tree();
+    replica.host.start(&replica.engine).await;
+    cluster.follow(other, true).await;
+    cluster.wait_attached(1).await;
+    // A promotion that is abandoned after skipping timelines must not prevent a start either.
+    let frozen = replica.freeze().await;
+    replica.engine.pass_timelines(&replica.host, 9, TIMEOUT).await.expect("pass over two");
+    replica.kill_tree();
+    replica.host.start(&replica.engine).await;
+    assert_eq!(replica.freeze().await.position, frozen.position);
+    cluster.follow(other, true).await;
+    cluster.wait_attached(1).await;
+    replica.engine.admit_clients(true, TIMEOUT).await.expect("admit");
+    assert_eq!(count(replica.port).await, 100);
+}
+
+async fn timeline(cluster: &Cluster, member: usize) -> u32 {
+    match cluster.members[member].engine.status(TIMEOUT).await.expect("its status").position {
+        Position::Postgres(position) => position.timeline,
+        other => panic!("{other}"),
+    }
+}
+
+/// A replica learned of a timeline whose primary died before writing to it. PostgreSQL keeps requesting that timeline until it
+/// restarts.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_waiting_for_a_lost_timeline_is_detected_and_rewound() {
+    let mut cluster = Cluster::new("pg-astray", 3).await;
+    let (next, other) = kill_and_freeze(&cluster).await;
+    let third = &cluster.members[other];
+    let wal_dir = third.host.real_path(&third.host.data_dir()).join("pg_wal");
+    let Position::Postgres(at) = third.freeze().await.position else { panic!("a position in the WAL") };
+    std::fs::write(wal_dir.join("00000003.history"), format!("{}\t{}\tx\n", at.timeline, at.lsn)).expect("a history file");
+    std::os::unix::fs::chown(wal_dir.join("00000003.history"), Some(999), Some(999)).expect("give it to the server");
+    until("the new target", async || {
+        let log = third.host.log_tail();
+        if log.contains("new target timeline is 3") { Ok(()) } else { Err(log) }
+    })
+    .await;
+
+    let primary = &cluster.members[next];
+    primary.engine.pass_timelines(&primary.host, 4, TIMEOUT).await.expect("a timeline of its own");
+    primary.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
+    cluster.primary = next;
+    cluster.follow(other, true).await;
+    let error = until("the reason", async || match third.engine.status(TIMEOUT).await.expect("its status").receiver {
+        Some(receiver) if receiver.diverged => Ok(receiver.error),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+    assert!(error.contains("waits for timeline 3"), "{error}");
+    third.stop().await;
+    third.engine.rewind(&third.host, &cluster.donor()).await.unwrap_or_else(|error| panic!("{error}\n{}", cluster.logs()));
+    third.host.start(&third.engine).await;
+    cluster.follow(other, true).await;
+    cluster.wait_attached(1).await;
+}
+
+/// No member still has the WAL that it would need after the rewind.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rewind_is_refused_if_the_primary_was_cloned_after_the_fork() {
+    let mut cluster = diverged("pg-younger").await;
+    cluster.members[2].stop().await;
+    cluster.reclone(2).await;
+    cluster.members[1].kill_tree();
+    let third = &cluster.members[2];
+    third.freeze().await;
+    third.engine.pass_timelines(&third.host, 5, TIMEOUT).await.expect("a timeline of its own");
+    third.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
+    cluster.primary = 2;
+
+    let old = &cluster.members[0];
+    old.host.start(&old.engine).await;
+    old.stop().await;
+    let refused = old.engine.rewind(&old.host, &cluster.donor()).await.expect_err("it would wait for ever");
+    assert_eq!(refused.fault, Fault::Diverged, "{refused}");
+    let untouched = old.host.ask(Rpc::Run(Job::Inspect), TIMEOUT).await.expect("inspect");
+    assert!(matches!(untouched, RpcReply::Inspected { empty: false, .. }), "{untouched:?}");
+}

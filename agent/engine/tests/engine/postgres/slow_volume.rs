@@ -1,0 +1,26 @@
+//! Bootstrap on a slow volume.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+
+use regent_core::{EngineKind, MemberId};
+use regent_engine::{Engine as _, Postgres};
+
+use super::cluster::config;
+use crate::support::ports::Ports;
+use crate::support::{TestDir, TestHost};
+
+#[tokio::test]
+#[ignore = "takes three minutes: make patience"]
+async fn slow_initdb_does_not_time_out() {
+    let machine = TestDir::new(EngineKind::Postgres, "pg-patient").another_machine();
+    let initdb = machine.real_path(&machine.binary("initdb"));
+    fs::rename(&initdb, initdb.with_extension("real")).expect("put it aside");
+    fs::write(&initdb, "#!/bin/sh\nsleep 150\nexec \"$0.real\" \"$@\"\n").expect("write");
+    fs::set_permissions(&initdb, fs::Permissions::from_mode(0o755)).expect("a program");
+
+    let (host, ports) = (TestHost::new(&machine, "m1"), Ports::reserve());
+    let engine = Postgres::new(config(&host, MemberId(1), ports.server(0))).expect("a sound configuration");
+    engine.initialise(&host, &[MemberId(1)]).await.expect("initialise");
+    host.start(&engine).await;
+}

@@ -1,0 +1,69 @@
+//! Sessions that bypass synchronous commit. The cluster does not guarantee their writes.
+
+use std::time::Duration;
+
+use regent_engine::{Engine as _, Fault, SyncRule};
+use regent_testkit::InTime as _;
+
+use super::cluster::superuser;
+use super::{Cluster, app};
+use crate::support::wait::TIMEOUT;
+
+/// A commit that has not returned by then counts as waiting for a replica.
+const COMMIT_WAIT: Duration = Duration::from_secs(1);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn local_commit_can_be_lost_and_former_primary_reports_divergence() {
+    let mut cluster = Cluster::new("pg-unwaited", 2).await;
+    cluster.members[1].freeze().await;
+    let port = cluster.members[0].port;
+    let mut client = app(port).await.expect("connect");
+    let waiting = tokio::time::timeout(COMMIT_WAIT, sqlx::raw_sql("INSERT INTO t VALUES (1)").execute(&mut client)).await;
+    assert!(waiting.is_err(), "a usual commit waits for the replica: {waiting:?}");
+    let mut local = app(port).await.expect("connect");
+    sqlx::raw_sql("SET synchronous_commit = local").execute(&mut local).await.expect("anybody may");
+    sqlx::raw_sql("INSERT INTO t VALUES (2)").execute(&mut local).await.expect("acknowledged by one server alone");
+
+    cluster.members[0].kill_tree();
+    cluster.members[1].engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
+    cluster.primary = 1;
+    cluster.members[0].host.start(&cluster.members[0].engine).await;
+    let mut upstream = cluster.upstream(true);
+    upstream.primary_position = Some(cluster.members[1].engine.status(TIMEOUT).await.expect("status").position);
+    let error = cluster.members[0].engine.follow(&upstream, TIMEOUT).await.expect_err("it holds more");
+    assert_eq!(error.fault, Fault::Diverged, "{error}");
+    assert!(error.detail.contains("this server's history ends at"), "{error}");
+}
+
+/// docs/concepts/limitations.md documents this behaviour of PostgreSQL. Update it if this test fails.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn statement_timeout_ends_a_commit_wait_only_inside_a_procedure() {
+    let cluster = Cluster::new("pg-procedure", 2).await;
+    let port = cluster.members[0].port;
+    let (mut plain, mut caller) = (app(port).await.expect("connect"), app(port).await.expect("connect"));
+    let procedure = "CREATE PROCEDURE p() LANGUAGE plpgsql AS $$BEGIN INSERT INTO t VALUES (1); COMMIT; END$$";
+    sqlx::raw_sql(procedure).execute(&mut caller).await.expect("a procedure");
+    cluster.members[1].freeze().await;
+    for session in [&mut plain, &mut caller] {
+        sqlx::raw_sql("SET statement_timeout = '500ms'").execute(session).await.expect("anybody may");
+    }
+    let waiting = tokio::time::timeout(COMMIT_WAIT * 2, sqlx::raw_sql("INSERT INTO t VALUES (2)").execute(&mut plain)).await;
+    assert!(waiting.is_err(), "a usual commit waits beyond the time-out: {waiting:?}");
+    let called = tokio::time::timeout(TIMEOUT, sqlx::raw_sql("CALL p()").execute(&mut caller)).await;
+    called.in_time("the wait has ended").expect("it is told as done, though no replica has it");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sync_rule_is_restored_after_alter_system_reset() {
+    let cluster = Cluster::new("pg-reset", 2).await;
+    let primary = &cluster.members[0];
+    let mut admin = superuser(primary.port).await;
+    for statement in ["ALTER SYSTEM RESET ALL", "SELECT pg_reload_conf()"] {
+        sqlx::raw_sql(statement).execute(&mut admin).await.expect("anybody's tuning script");
+    }
+    cluster.members[1].freeze().await;
+    primary.engine.probe_write(TIMEOUT).await.expect("a write");
+    let mut client = app(primary.port).await.expect("connect");
+    let waiting = tokio::time::timeout(COMMIT_WAIT, sqlx::raw_sql("INSERT INTO t VALUES (1)").execute(&mut client)).await;
+    assert!(waiting.is_err(), "commits wait for the replica again: {waiting:?}");
+}

@@ -1,0 +1,83 @@
+//! A base backup, and the WAL replay that recovers it to a later point in time.
+
+use std::fs;
+use std::path::Path;
+
+use regent_engine::{Config, Donor, Engine as _, Host as _, Postgres, Secret, TemporaryOps as _};
+use regent_supervisor::protocol::Rpc;
+use sqlx::Row as _;
+
+use super::cluster::{Cluster, app, config, superuser};
+use super::password_reset::SocketLink;
+use crate::support::TestHost;
+use crate::support::wait::{TIMEOUT, until};
+
+async fn write(port: u16, from: i64, to: i64) {
+    let mut client = app(port).await.expect("connect as the application");
+    let sql = format!("INSERT INTO t SELECT generate_series({from}, {to})");
+    sqlx::raw_sql(sqlx::AssertSqlSafe(sql)).execute(&mut client).await.expect("write");
+}
+
+/// Stands in for the archive: copies the primary's segments and history files.
+fn ship_wal(from: &Path, to: &Path) {
+    for entry in fs::read_dir(from).expect("the primary's log").flatten().filter(|entry| entry.path().is_file()) {
+        let target = to.join(entry.file_name());
+        fs::copy(entry.path(), &target).expect("ship a file");
+        std::os::unix::fs::chown(&target, Some(999), Some(999)).expect("give it to the server");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn base_backup_replays_later_wal() {
+    let cluster = Cluster::new("pg-replayed", 2).await;
+    let (primary, replica) = (&cluster.members[0], &cluster.members[1]);
+    write(primary.port, 1, 100).await;
+
+    let host = TestHost::new(&cluster._dir, "base");
+    let _link = SocketLink::new(&host);
+    let settings = config(&host, replica.id, cluster._ports.server(2));
+    let copier = Postgres::new(settings.clone()).expect("an engine");
+    let donor = Donor {
+        member: replica.id,
+        host: "127.0.0.1".to_owned(),
+        port: replica.port,
+        bytes: None,
+        keeps_log: true,
+        stream: None,
+    };
+    copier.copy(&host, &donor).await.expect("copy the replica");
+    host.swap_in().await;
+    host.start(&copier).await;
+    assert!(copier.read_all(TIMEOUT).await.expect("read all") > 100, "the server's own tables, too");
+    host.ask(Rpc::Stop { how: copier.stop_mode(), kill_after_ms: 20_000 }, TIMEOUT).await.expect("stop the base");
+    let mut client = superuser(replica.port).await;
+    let slots = sqlx::raw_sql("SELECT count(*) FROM pg_replication_slots").fetch_one(&mut client).await.expect("slots");
+    assert_eq!(slots.get_unchecked::<i64, _>(0), 0, "nothing on the donor waits for a copy that never follows");
+
+    write(primary.port, 101, 300).await;
+    let end = primary.engine.status(TIMEOUT).await.expect("status").position;
+    let wal = |host: &TestHost| host.real_path(&host.data_dir()).join("pg_wal");
+    ship_wal(&wal(&primary.host), &wal(&host));
+
+    // The passwords have changed since the backup.
+    let current = Config { admin_password: Secret::new("an'other"), ..settings.clone() };
+    let server = Postgres::new(current).expect("an engine");
+    let renewal = server.renew(&Secret::new("made"));
+    server.prepare_start(&host).await.expect("prepare the start");
+    let start = server.replay(renewal.start, &end);
+    host.ask(Rpc::Start(start), TIMEOUT).await.expect("start the server");
+    host.wait_ready(&server).await;
+    let reached = until("the end of the log", async || match server.replayed(&host, TIMEOUT).await.expect("look") {
+        replayed if replayed.is_over && replayed.position.contains(&end) => Ok(replayed),
+        replayed => Err(format!("{replayed:?}\n{}", host.log_tail())),
+    })
+    .await;
+    server.finish(&host, &end, TIMEOUT).await.expect("a life of its own");
+    server.try_out(TIMEOUT).await.expect("write and read");
+    let status = server.status(TIMEOUT).await.expect("status");
+    assert!(status.writable && status.position.contains(&reached.position), "{status:?}, {reached:?}");
+    assert!(status.position.timeline() > end.timeline(), "a number above all others");
+    let mut client = app(settings.port).await.expect("the application's own password");
+    let row = sqlx::raw_sql("SELECT count(*), max(n) FROM t").fetch_one(&mut client).await.expect("read");
+    assert_eq!((row.get_unchecked::<i64, _>(0), row.get_unchecked::<i64, _>(1)), (300, 300));
+}
