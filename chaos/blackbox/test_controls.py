@@ -6,7 +6,7 @@ import sys
 import pytest
 from commands import CHAOS, Failed, Timeout, run, wait_for_answer
 from page import matches
-from workload import Writer, writing
+from workload import Writer, compare_rows, writing
 
 
 def acknowledges_everything():
@@ -15,6 +15,10 @@ def acknowledges_everything():
 
 def rows_from(first):
     return lambda _: " ".join(map(str, range(first, 10_000)))
+
+
+def test_lost_and_duplicated_rows_are_found():
+    assert compare_rows([1, 2, 3], [2, 3, 3, 4, 5, 5]) == ({1}, {3, 5})
 
 
 def test_the_writer_catches_a_lost_row():

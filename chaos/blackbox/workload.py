@@ -4,14 +4,27 @@ import itertools
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from commands import Failed, step, wait_for
 
 Command = Sequence[str | Path]
+
+
+class Discrepancies(NamedTuple):
+    lost: set[int]
+    duplicated: set[int]
+
+
+def compare_rows(acknowledged: Iterable[int], stored: Iterable[int]) -> Discrepancies:
+    """Other rows may exist once: these clients cannot tell whether a failed write was committed."""
+    copies = Counter(stored)
+    return Discrepancies(set(acknowledged) - copies.keys(), {row for row, count in copies.items() if count > 1})
 
 
 @contextmanager
@@ -97,9 +110,9 @@ class Writer(Session):
         step(f"{done}: longest write gap {max(b - a for a, b in itertools.pairwise(times)):.2f} s")
 
     def check(self, sql: Callable[[str], str]) -> None:
-        acknowledged = {row for row, _ in self.answers}
+        acknowledged = {int(row) for row, _ in self.answers}
         assert acknowledged, "no write was acknowledged, so nothing can be checked"
-        lost = acknowledged - set(sql("SELECT n FROM written").split())
+        lost = compare_rows(acknowledged, map(int, sql("SELECT n FROM written").split())).lost
         assert not lost, f"{len(lost)} of {len(acknowledged)} acknowledged rows are lost"
         step(f"{len(acknowledged)} rows acknowledged, none lost")
 

@@ -14,6 +14,7 @@ from database import Database
 from kubernetes import ENGINE, POSTGRES
 from statefulset import Login
 from stock_pools import POOLS
+from workload import compare_rows
 
 WORKERS = 2
 Address = tuple[str, int]
@@ -72,7 +73,7 @@ class StockClients:
         stored = set(map(int, self.database.sql("SELECT id FROM regent_apps").split()))
         for name, requests in commits.items():
             assert requests, f"{name} has committed nothing: {self._output(name)}"
-            lost = {row for _, row, _ in requests} - stored
+            lost = compare_rows((row for _, row, _ in requests), stored).lost
             assert not lost, f"{name} has lost the acknowledged rows {lost}"
             gap_ms = max((b - a for a, b in itertools.pairwise(sorted(at_ms for _, _, at_ms in requests))), default=0)
             step(f"{name}: {len(requests)} commits, 0 errors, 0 lost, longest gap {gap_ms} ms")

@@ -10,6 +10,7 @@ from applications import WORKERS, Application, Request, now_ms
 from client import Client
 from commands import Failed, wait_for
 from machine import POSTGRES
+from workload import compare_rows
 
 ALLOWANCE_MS = 100
 _BEGAN_MS = "round(1000 * extract(epoch FROM began))" if POSTGRES else "round(1000 * unix_timestamp(began))"
@@ -45,11 +46,13 @@ def wait_for_commits(db: Client, applications: list[Application]) -> None:
 
 def tally(requests: list[Request], copies: Counter[int], since_ms: int = 0) -> dict[str, int]:
     """`since_ms` keeps a client's slow startup out of the longest request."""
+    acknowledged = (request.row for request in requests if request.outcome.startswith("committed"))
+    lost, duplicated = compare_rows(acknowledged, copies.elements())
     return {
         "requests": len(requests),
         "errors": sum(request.outcome != "committed" for request in requests),
-        "lost": sum(request.outcome.startswith("committed") and copies[request.row] == 0 for request in requests),
-        "duplicated": sum(copies[request.row] > 1 for request in requests),
+        "lost": len(lost),
+        "duplicated": sum(request.row in duplicated for request in requests),
         "longest_ms": max(request.ms for request in requests if request.ended_ms > since_ms),
     }
 

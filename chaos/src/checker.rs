@@ -13,4 +13,5 @@ mod presence;
 
 pub use gaps::{Gap, largest_gap, largest_gap_where};
 pub use oracle::{Conflict, Oracle, Promotions};
+pub(crate) use presence::Discrepancies;
 pub use presence::{MemberCheck, Presence};

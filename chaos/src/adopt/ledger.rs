@@ -1,10 +1,13 @@
-//! The row checker of the migration and standby cluster scenarios.
+//! The writes of the migration and standby cluster scenarios, and which of them may be lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Instant;
 
 use anyhow::{Result, bail, ensure};
+
+use crate::checker::Discrepancies;
+use crate::record::Outcome;
 
 /// The query whose result [`Ledger::check`] takes.
 pub(super) const ROW_COUNTS: &str = "SELECT writer, number, count(*) FROM moved GROUP BY writer, number";
@@ -25,17 +28,20 @@ impl Ledger {
     /// Requires that no row is duplicated, invented or lost. Rows sent during `may_lose` may be lost, and their count is returned.
     pub(super) fn check(&self, row_counts: &[String], may_lose: Option<Range<Instant>>) -> Result<usize> {
         ensure!(!self.acknowledged.is_empty(), "no write was acknowledged, so nothing can be checked");
-        let mut missing = self.acknowledged.clone();
+        let mut rows = Vec::new();
         for row in row_counts {
             let numbers: Vec<u32> = row.split(" | ").map(str::parse).collect::<Result<_, _>>()?;
             let [writer, number, count] = numbers[..] else { bail!("malformed row: {row}") };
-            let key = (writer, number);
-            ensure!(count == 1, "row {key:?} exists {count} times");
-            ensure!(missing.remove(&key).is_some() || self.unknown.contains(&key), "row {key:?} was never written");
+            rows.extend((0..count).map(|_| (writer, number)));
         }
-        let total = missing.len();
-        missing.retain(|_, sent| may_lose.as_ref().is_none_or(|window| !window.contains(sent)));
-        ensure!(missing.is_empty(), "{} acknowledged rows are lost, first {:?}", missing.len(), missing.keys().next());
+        let unknown = self.unknown.iter().map(|key| (*key, Outcome::Unknown));
+        let acknowledged = self.acknowledged.keys().map(|key| (*key, Outcome::Acked));
+        let Discrepancies { mut lost, phantom, duplicate } = Discrepancies::find(unknown.chain(acknowledged), rows);
+        ensure!(duplicate.is_empty(), "row {:?} exists more than once", duplicate[0]);
+        ensure!(phantom.is_empty(), "row {:?} was never written", phantom[0]);
+        let total = lost.len();
+        lost.retain(|key| may_lose.as_ref().is_none_or(|window| !window.contains(&self.acknowledged[key])));
+        ensure!(lost.is_empty(), "{} acknowledged rows are lost, first {:?}", lost.len(), lost[0]);
         Ok(total)
     }
 }

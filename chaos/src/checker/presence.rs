@@ -1,6 +1,8 @@
 //! Checks a member's rows. Every acknowledged ID must exist exactly once. Other IDs may exist, once, only if their outcome is
 //! unknown.
 
+use std::collections::BTreeMap;
+
 use crate::record::{Outcome, Outcomes};
 
 /// How many offending IDs are kept as examples.
@@ -29,14 +31,42 @@ pub struct MemberCheck<'a> {
     outcomes: &'a Outcomes,
     checked_up_to: u64,
     until: u64,
+    max_examples: usize,
     result: Presence,
+}
+
+/// All offending keys of a table that fits in memory, in ascending order.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Discrepancies<K> {
+    pub(crate) lost: Vec<K>,
+    pub(crate) phantom: Vec<K>,
+    pub(crate) duplicate: Vec<K>,
+}
+
+impl<K: Copy + Ord> Discrepancies<K> {
+    /// Runs a [`MemberCheck`] with each key's rank as its ID. If `writes` repeats a key, its last outcome counts.
+    pub(crate) fn find(writes: impl IntoIterator<Item = (K, Outcome)>, mut rows: Vec<K>) -> Self {
+        let mut by_key: BTreeMap<K, Outcome> = rows.iter().map(|key| (*key, Outcome::Failed)).collect();
+        by_key.extend(writes);
+        let mut outcomes = Outcomes::default();
+        (1..).zip(by_key.values()).for_each(|(id, outcome)| outcomes.set(id, *outcome));
+        let keys: Vec<K> = by_key.into_keys().collect();
+        let mut check = MemberCheck { max_examples: usize::MAX, ..MemberCheck::new(&outcomes, 0, outcomes.newest()) };
+        rows.sort_unstable();
+        for row in rows {
+            check.add_row(keys.partition_point(|key| *key <= row) as u64);
+        }
+        let found = check.finish().examples;
+        let of_kind = |wanted| found.iter().filter(|(_, kind)| *kind == wanted).map(|(id, _)| keys[*id as usize - 1]).collect();
+        Self { lost: of_kind("lost"), phantom: of_kind("phantom"), duplicate: of_kind("duplicate") }
+    }
 }
 
 impl<'a> MemberCheck<'a> {
     /// A check of the ids in `(after, until]`.
     #[must_use]
     pub fn new(outcomes: &'a Outcomes, after: u64, until: u64) -> Self {
-        Self { outcomes, checked_up_to: after, until, result: Presence::default() }
+        Self { outcomes, checked_up_to: after, until, max_examples: MAX_EXAMPLES, result: Presence::default() }
     }
 
     /// Adds the member's next ID, in ascending order.
@@ -74,7 +104,7 @@ impl<'a> MemberCheck<'a> {
     }
 
     fn add_example(&mut self, id: u64, kind: &'static str) {
-        if self.result.examples.len() < MAX_EXAMPLES {
+        if self.result.examples.len() < self.max_examples {
             self.result.examples.push((id, kind));
         }
     }
@@ -132,6 +162,12 @@ mod tests {
     fn members_that_hold_different_ids_have_different_fingerprints() {
         assert_ne!(check(&[1, 4]).fingerprint, check(&[1, 2, 4]).fingerprint);
         assert_eq!(check(&[1, 2, 4]).fingerprint, check(&[1, 2, 4]).fingerprint);
+    }
+
+    #[test]
+    fn discrepancies_list_every_offending_key() {
+        let found = Discrepancies::find(('b'..='z').map(|key| (key, Outcome::Acked)), vec!['z', 'a', 'z']);
+        assert_eq!(found, Discrepancies { lost: ('b'..='y').collect(), phantom: vec!['a'], duplicate: vec!['z'] });
     }
 
     #[test]

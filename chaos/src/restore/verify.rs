@@ -6,20 +6,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use tokio::time::{Instant, sleep};
 
+use crate::checker::Discrepancies;
 use crate::record::{Attempt, Outcome, Record};
 use crate::workload::{Session, TABLE, Targets};
 
 /// Time for replicas to apply what they received.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
-
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Discrepancies {
-    /// Acknowledged before the recovery target, but missing.
-    lost: Vec<u64>,
-    /// Sent after the recovery target, but present.
-    late: Vec<u64>,
-}
 
 /// Compares every member's rows with the ack record. `target_ns` is the recovery target on the record's clock.
 pub(super) async fn check_members(targets: &Targets, record: &Record, target_ns: u64) -> Result<()> {
@@ -36,13 +29,13 @@ pub(super) async fn check_members(targets: &Targets, record: &Record, target_ns:
         let (rows, diff) = loop {
             let rows: BTreeSet<u64> =
                 session.numbers(&format!("SELECT id FROM {TABLE}"), QUERY_TIMEOUT).await?.into_iter().collect();
-            let diff = Discrepancies::find(&attempts, &rows, target_ns);
+            let diff = compare_at(&attempts, &rows, target_ns);
             if diff == Discrepancies::default() || Instant::now() > deadline {
                 break (rows, diff);
             }
             sleep(Duration::from_millis(200)).await;
         };
-        let (lost, late) = (diff.lost.len(), diff.late.len());
+        let (lost, late) = (diff.lost.len(), diff.phantom.len());
         ensure!(lost == 0 && late == 0, "m{}: {lost} acknowledged rows are lost, {late} are from after: {diff:?}", target.member);
         println!("m{}: {} rows: every one that was acknowledged before, and none from after.", target.member, rows.len());
     }
@@ -55,7 +48,7 @@ pub(super) async fn check_members(targets: &Targets, record: &Record, target_ns:
 /// If rows are missing or unexpected. The message lists the first ones, with their times relative to `target_ns`.
 pub(super) fn check_rows(record: &Record, rows: &BTreeSet<u64>, target_ns: u64) -> Result<()> {
     let attempts: Vec<Attempt> = record.attempts()?.collect::<Result<_, _>>()?;
-    let diff = Discrepancies::find(&attempts, rows, target_ns);
+    let diff = compare_at(&attempts, rows, target_ns);
     let describe = |ids: &[u64]| {
         let examples = attempts.iter().filter(|attempt| ids.contains(&attempt.id)).take(5);
         let ms = |ns: u64| (i128::from(ns) - i128::from(target_ns)) as f64 / 1e6;
@@ -65,26 +58,22 @@ pub(super) fn check_rows(record: &Record, rows: &BTreeSet<u64>, target_ns: u64) 
         });
         lines.collect::<Vec<_>>().join("; ")
     };
-    let Discrepancies { lost, late } = &diff;
+    let Discrepancies { lost, phantom: late, .. } = &diff;
     ensure!(lost.is_empty(), "{} acknowledged rows are LOST ({})", lost.len(), describe(lost));
     ensure!(late.is_empty(), "{} rows are from after the instant ({})", late.len(), describe(late));
     Ok(())
 }
 
-impl Discrepancies {
-    fn find(attempts: &[Attempt], rows: &BTreeSet<u64>, target_ns: u64) -> Self {
-        let mut diff = Self::default();
-        for attempt in attempts {
-            let is_present = rows.contains(&attempt.id);
-            if attempt.outcome == Outcome::Acked && attempt.ended_ns <= target_ns && !is_present {
-                diff.lost.push(attempt.id);
-            }
-            if attempt.sent_ns > target_ns && is_present {
-                diff.late.push(attempt.id);
-            }
-        }
-        diff
-    }
+/// A row that was sent after the recovery target counts as a phantom.
+fn compare_at(attempts: &[Attempt], rows: &BTreeSet<u64>, target_ns: u64) -> Discrepancies<u64> {
+    let at_target = attempts.iter().map(|attempt| match attempt.outcome {
+        _ if attempt.sent_ns > target_ns => (attempt.id, Outcome::Failed),
+        Outcome::Acked if attempt.ended_ns <= target_ns => (attempt.id, Outcome::Acked),
+        _ => (attempt.id, Outcome::Unknown),
+    });
+    // The record lacks writes that are still in flight.
+    let defaults = rows.iter().map(|id| (*id, Outcome::Unknown));
+    Discrepancies::find(defaults.chain(at_target), rows.iter().copied().collect())
 }
 
 #[cfg(test)]
@@ -95,9 +84,9 @@ mod tests {
     fn write_in_flight_at_the_target_may_be_present_or_absent() {
         let attempt = |id, sent_ns, ended_ns| Attempt { id, writer: 0, sent_ns, ended_ns, outcome: Outcome::Acked, server: None };
         let attempts = [attempt(1, 10, 20), attempt(2, 90, 110), attempt(3, 101, 120)];
-        let diff = |rows: &[u64]| Discrepancies::find(&attempts, &rows.iter().copied().collect(), 100);
+        let diff = |rows: &[u64]| compare_at(&attempts, &rows.iter().copied().collect(), 100);
         assert_eq!(diff(&[1]), Discrepancies::default());
         assert_eq!(diff(&[1, 2]), Discrepancies::default());
-        assert_eq!(diff(&[2, 3]), Discrepancies { lost: vec![1], late: vec![3] });
+        assert_eq!(diff(&[2, 3]), Discrepancies { lost: vec![1], phantom: vec![3], duplicate: vec![] });
     }
 }
