@@ -9,9 +9,10 @@ import re
 import time
 from pathlib import Path
 
-from bucket import Bucket, Directory
+from bucket import Bucket
 from cluster import PROGRAMS, Cluster
 from commands import run, step, wait_for
+from directory import Directory
 from figures import positive, print_table, write_report
 from history import DAY, History
 

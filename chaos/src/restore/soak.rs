@@ -104,10 +104,9 @@ async fn run_rounds(cluster: &Cluster, rounds: usize, seed: u64, problems: &mut 
     cluster.wait_healthy(HEALTH_TIMEOUT).await?;
     let targets = Arc::new(Targets::of(cluster)?);
     prepare_table(&targets, TABLE_TIMEOUT).await?;
-    let bucket = Bucket::open().await?;
-    let options = write_secret(cluster, "store", &bucket.options())?;
+    let bucket = Bucket::start(&cluster.base_dir().join("secrets"))?;
     let key = write_secret(cluster, "backup.key", age::pq::Identity::generate().to_string().expose_secret())?;
-    let repository = Repository { url: bucket.url(), options: Some(options), key: Some(key) };
+    let repository = Repository { url: Bucket::URL.to_owned(), options: Some(bucket.options_file.clone()), key: Some(key) };
     let record = Arc::new(Record::create(cluster.base_dir().join("acknowledgements"))?);
     let mut archivers = Archivers::start(cluster, &repository, 1)?;
     let load = Load { spacing: Duration::from_millis(4), ..Load::light() };
@@ -173,7 +172,7 @@ impl Soak<'_> {
     async fn inject(&mut self, archivers: &mut Archivers, mode: BucketMode, fault: ClusterFault) -> Result<()> {
         let duration = FAULT_DURATION[0] + FAULT_DURATION[1].mul_f64(self.rng.random());
         let end = Instant::now() + duration;
-        self.bucket.set_mode(mode);
+        self.bucket.set_mode(mode)?;
         sleep(duration.mul_f64(self.rng.random::<f64>() / 2.0)).await;
         let primary = self.cluster.primary().await?;
         match fault {
@@ -192,7 +191,7 @@ impl Soak<'_> {
             }
         }
         sleep(end.saturating_duration_since(Instant::now())).await;
-        self.bucket.set_mode(BucketMode::Healthy);
+        self.bucket.set_mode(BucketMode::Healthy)?;
         Ok(())
     }
 

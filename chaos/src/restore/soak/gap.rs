@@ -33,13 +33,13 @@ impl Soak<'_> {
         let members: Vec<MemberId> = self.cluster.databases().map(|member| member.id).collect();
         members.into_iter().try_for_each(|member| archivers.restart(self.cluster, member))?;
         sleep(ARCHIVER_DELAY).await;
-        self.bucket.set_mode(BucketMode::Unavailable);
+        self.bucket.set_mode(BucketMode::Unavailable)?;
         sleep(ARCHIVER_DELAY).await;
         let now = Timestamp::now();
         let in_gap = self.random_time(now, now);
         sleep(ARCHIVER_DELAY).await;
         self.purge_log(targets).await.context("remove the log")?;
-        self.bucket.set_mode(BucketMode::Healthy);
+        self.bucket.set_mode(BucketMode::Healthy)?;
         let started = Instant::now();
         let after = self.first_restorable_time().await?;
         let elapsed = started.elapsed();
