@@ -228,13 +228,18 @@ def start_backups():
     run("db1", "chgrp regent-archive /etc/regent/s3")
 
 
-def test_restores_after_the_first_host_is_lost():
+def start_with_witness_and_backups():
+    """Returns the client command."""
     token = as_json("db1", INIT)["token"]
     start_backups()
     run("db2", f"{JOIN} {SERVICE} --token {token}")
     run("db3", f"regent join {SERVICE} --token {token} --witness")
     run("db1", "regentctl backup status", "backups: restorable up to …", poll=True)
-    sql = client(run("db1", "cat /etc/regent/app"))
+    return client(run("db1", "cat /etc/regent/app"))
+
+
+def test_restores_after_the_first_host_is_lost():
+    sql = start_with_witness_and_backups()
     run("db1", f"{sql} 'CREATE TABLE orders AS SELECT 7 AS id'")
     at = "--at " + run("db1", "sleep 2; date -u +%FT%TZ; sleep 1")
     run("db1", f"{sql} 'UPDATE orders SET id = 8'")
@@ -259,12 +264,7 @@ def test_restores_after_the_first_host_is_lost():
 
 
 def test_restores_after_a_slow_stop_and_a_forgotten_follow():
-    token = as_json("db1", INIT)["token"]
-    start_backups()
-    run("db2", f"{JOIN} {SERVICE} --token {token}")
-    run("db3", f"regent join {SERVICE} --token {token} --witness")
-    run("db1", "regentctl backup status", "backups: restorable up to …", poll=True)
-    sql = client(run("db1", "cat /etc/regent/app"))
+    sql = start_with_witness_and_backups()
     units, restore = "regent-agent regent-archive regent-supervisor", "regent restore --config /etc/regent/regent.yaml"
     run("db2", f"systemctl stop {units}")
     # The primary has no replica to switch over to, so it serves for most of its grace period.

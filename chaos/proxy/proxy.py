@@ -96,10 +96,14 @@ def wait_for_sync_set(cluster: Cluster) -> None:
     wait_for("a complete sync set", lambda: all(get(member.ports["api"], "/read-only-sync") for member in cluster.members))
 
 
+def next_primary(cluster: Cluster, view: dict[str, Any]) -> Member:
+    return cluster.members[int(view["primary"]) % len(cluster.members)]
+
+
 def switch_over(cluster: Cluster, *flags: str) -> dict[str, Any]:
     """Promotes the next member in turn, and returns that entry of the history."""
     before = wait_for_replicas(cluster)
-    target = cluster.members[before["primary"] % len(cluster.members)]
+    target = next_primary(cluster, before)
     cluster.ctl("switchover", "--yes", "--to", target.name, *flags)
     entry = wait_for_promotion(target, before["epoch"])
     assert (entry["epoch"], entry["member"], entry["reason"]) == (before["epoch"] + 1, target.number, "switchover"), entry

@@ -12,7 +12,7 @@ from client import Client
 from commands import Timeout, step, wait_for_success
 from figures import positive, print_table, write_report
 from machine import POSTGRES
-from proxy import Proxy, get, last_promotion, switch_over, wait_for_promotion, wait_for_replicas
+from proxy import Proxy, get, last_promotion, next_primary, switch_over, wait_for_promotion, wait_for_replicas
 from session import ERRORS, background
 from stock_pools import POOLS
 from tls_cluster import TlsCluster
@@ -64,7 +64,7 @@ def start_clients(stack: ExitStack, cluster: TlsCluster, port: int) -> list[Appl
 def run_switchovers(cluster: TlsCluster, proxy: Proxy, clients: list[Application]) -> list[ledger.Round]:
     rounds: list[ledger.Round] = []
     for number in range(1, ROUNDS + 1):
-        target = cluster.members[wait_for_replicas(cluster)["primary"] % len(cluster.members)]
+        target = next_primary(cluster, wait_for_replicas(cluster))
         first_write = background(write_directly, cluster, target.ports["database"])
         started_ms, promotion = rounds[-1].ended_ms if rounds else now_ms(), switch_over(cluster)
         ledger.wait_for_commits(cluster.db, clients)

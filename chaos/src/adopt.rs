@@ -97,7 +97,7 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
         log("killed at each step, repeated or taken back: the old server runs as before");
     }
 
-    Connector::application(cluster, old.port()?)
+    Connector::application(cluster, old.port())
         .query("CREATE TABLE moved (writer int, number int)")
         .await
         .context("make a table")?;
@@ -166,7 +166,7 @@ async fn roll_back(cluster: &Cluster, old: &mut OldServer<'_>, before: &Snapshot
     old.start().await.context("start the old server")?;
     before.compare(&old.snapshot().await?, true)?;
     writers.wait_progress().await?;
-    check_rows(&Connector::application(cluster, old.port()?), &writers.stop().await?).await
+    check_rows(&Connector::application(cluster, old.port()), &writers.stop().await?).await
 }
 
 /// Runs `regent adopt`, which must succeed; returns what it printed.

@@ -129,18 +129,6 @@ impl Cluster {
         &self.application
     }
 
-    /// `host:port` of every router's read-write port: what a client tries in turn.
-    #[must_use]
-    pub fn read_write_addresses(&self) -> Vec<String> {
-        self.databases().map(Member::read_write_address).collect()
-    }
-
-    /// `host:port` of every router's read-only port.
-    #[must_use]
-    pub fn read_only_addresses(&self) -> Vec<String> {
-        self.databases().map(Member::read_only_address).collect()
-    }
-
     /// The directory that contains all files of the cluster.
     #[must_use]
     pub fn base_dir(&self) -> &Path {

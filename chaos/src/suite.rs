@@ -11,7 +11,6 @@
 mod batch;
 mod client_waits;
 mod control;
-mod durability;
 mod failover;
 mod network;
 mod power;
@@ -128,7 +127,7 @@ pub const FAULTS: &[Fault] = &[
     sync("coordinator killed", |round| Box::pin(processes::coordinator_killed(round))),
     Fault {
         durability: Durability::Async,
-        ..sync("async: agent and server killed", |round| Box::pin(durability::async_member_killed(round)))
+        ..sync("async: agent and server killed", |round| Box::pin(processes::member_killed(round)))
     },
 ];
 

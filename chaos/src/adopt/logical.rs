@@ -168,7 +168,7 @@ impl Scenario<'_> {
         let leftovers =
             "SELECT nspname FROM pg_namespace WHERE nspname ~ '^regent' UNION ALL SELECT subname FROM pg_subscription";
         let (target, source) =
-            (Connector::postgres_as(self.router(), "shop", self.login), Connector::postgres(self.old.port()?, "template1"));
+            (Connector::postgres_as(self.router(), "shop", self.login), Connector::postgres(self.old.port(), "template1"));
         wait_for("nothing of the move in the cluster", async || Ok(target.query(leftovers).await?.is_empty())).await?;
         wait_for("no slot on the old server", async || Ok(source.query("SELECT 1 FROM pg_replication_slots").await?.is_empty()))
             .await

@@ -288,7 +288,7 @@ async fn manual_cutover(old: &OldServer<'_>, options: &Options) -> Result<Output
         // The flush leaves a last binlog file without transactions.
         for statement in ["SET GLOBAL read_only = ON", "FLUSH NO_WRITE_TO_BINLOG BINARY LOGS", "SET PERSIST super_read_only = ON"]
         {
-            old.admin()?.query(statement).await.context("close the old server")?;
+            old.admin().query(statement).await.context("close the old server")?;
         }
     }
     Ok(cutover.wait_with_output()?)
@@ -317,7 +317,7 @@ pub(super) fn edit_configs(cluster: &Cluster, change: impl Fn(&mut Value)) -> Re
 /// Checks that `regent move-in` reports the blockers, then fixes them.
 async fn fix_blockers(old: &OldServer<'_>, options: &Options) -> Result<()> {
     let is_postgres = old.cluster.engine() == EngineKind::Postgres;
-    let db = if is_postgres { Connector::postgres(old.port()?, "postgres") } else { old.admin()? };
+    let db = if is_postgres { Connector::postgres(old.port(), "postgres") } else { old.admin() };
     if !is_postgres {
         db.query(&format!("CREATE USER {MIGRATION_USER}@'%' IDENTIFIED BY '{}'", postgres::PASSWORD)).await?;
         if options.managed {
@@ -385,7 +385,7 @@ impl FenceBlocker {
             std::os::unix::fs::chown(&file, Some(0), Some(0))?;
             return Ok(Self::HbaFile(file));
         }
-        let mut session = old.admin()?.open().await?;
+        let mut session = old.admin().open().await?;
         session.run("LOCK TABLES shop.customers WRITE").await?;
         Ok(Self::TableLock { _session: session })
     }

@@ -110,7 +110,7 @@ sort_buffer_size = 1M
 ";
 
 pub(super) fn create(old: &OldServer<'_>) -> Result<()> {
-    let (etc, port) = (old.etc.display().to_string(), old.port()?.to_string());
+    let (etc, port) = (old.etc.display().to_string(), old.port().to_string());
     let extra = if old.cluster.engine() == EngineKind::Mysql { "mysqlx = OFF\n" } else { "" };
     let file = MAIN_CONF.replace("DATA", old.data_dir()).replace("ETC", &etc).replace("PORT", &port);
     write_owned(&old.etc.join("my.cnf"), file)?;
@@ -129,7 +129,7 @@ pub(super) fn command(old: &OldServer<'_>, engine: EngineKind) -> (&'static str,
 }
 
 pub(super) async fn fill(old: &OldServer<'_>, engine: EngineKind, rows: u32) -> Result<()> {
-    let (db, app) = (old.admin()?, old.cluster.application());
+    let (db, app) = (old.admin(), old.cluster.application());
     let set_parameter = match engine {
         EngineKind::Mysql => "SET PERSIST long_query_time = 2.5",
         _ => "SET GLOBAL long_query_time = 4",

@@ -23,10 +23,10 @@ pub(super) async fn start<'a>(old: &OldServer<'a>) -> Result<Option<OldServer<'a
     let data = old.cluster.data_dir(SECOND)?.with_file_name("old");
     let mut replica = OldServer::create_named(old.cluster, "replica", &data, member.ports.read_write)?;
     replica.start().await?;
-    let (source, replica_db) = (old.admin()?, replica.admin()?);
+    let (source, replica_db) = (old.admin(), replica.admin()?);
     source.query("CREATE USER repl@'%' IDENTIFIED BY 'Secret-3'").await?;
     source.query("GRANT REPLICATION SLAVE ON *.* TO repl@'%'").await?;
-    let port = old.port()?;
+    let port = old.port();
     let logs = source.query("SHOW BINARY LOGS").await?;
     let first = logs.first().and_then(|log| log.split(" | ").next()).context("a binary log")?;
     let (change_source, start_replica) = match engine {
@@ -57,7 +57,7 @@ pub(super) async fn check_set_aside(old: &OldServer<'_>, mut replica: OldServer<
     let (replica_db, deadline) = (replica.admin()?, Instant::now() + CATCH_UP_TIMEOUT + fill_time * 3);
     // Counting millions of rows is slow, so wait for the last row first.
     for query in ["SELECT MAX(id) FROM shop.orders", "SELECT COUNT(*) FROM shop.orders"] {
-        let expected = old.admin()?.query(query).await?;
+        let expected = old.admin().query(query).await?;
         while replica_db.query(query).await.ok().as_ref() != Some(&expected) {
             ensure_in_time!(Instant::now() < deadline, "it does not follow");
             tokio::time::sleep(Duration::from_millis(100)).await;

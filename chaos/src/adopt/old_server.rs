@@ -72,8 +72,8 @@ impl<'a> OldServer<'a> {
         &self.data_dir
     }
 
-    pub(super) fn port(&self) -> Result<u16> {
-        Ok(self.port)
+    pub(super) fn port(&self) -> u16 {
+        self.port
     }
 
     /// Points all members at one file of database parameters, which the adoption writes.
@@ -108,8 +108,8 @@ impl<'a> OldServer<'a> {
         command.args(args).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         self.child = Some(command.spawn().context("start the old server")?);
         let db = match self.cluster.engine() {
-            EngineKind::Postgres => Connector::postgres(self.port()?, "postgres"),
-            _ => self.admin()?,
+            EngineKind::Postgres => Connector::postgres(self.port(), "postgres"),
+            _ => self.admin(),
         };
         let deadline = Instant::now() + TIMEOUT;
         while db.query("SELECT 1").await.is_err() {
@@ -147,11 +147,11 @@ impl<'a> OldServer<'a> {
     }
 
     /// Connects as the server's original superuser.
-    pub(super) fn admin(&self) -> Result<Connector> {
-        Ok(match self.cluster.engine() {
-            EngineKind::Postgres => Connector::postgres(self.port()?, "shop"),
+    pub(super) fn admin(&self) -> Connector {
+        match self.cluster.engine() {
+            EngineKind::Postgres => Connector::postgres(self.port(), "shop"),
             _ => Connector::mysql(&self.etc.join("server.sock")),
-        })
+        }
     }
 
     pub(super) async fn fill(&self, rows: u32) -> Result<()> {
@@ -162,7 +162,7 @@ impl<'a> OldServer<'a> {
     }
 
     pub(super) async fn snapshot(&self) -> Result<Snapshot> {
-        Snapshot::take(self.cluster.engine(), &self.admin()?).await
+        Snapshot::take(self.cluster.engine(), &self.admin()).await
     }
 }
 

@@ -84,7 +84,7 @@ local replication all peer
 ";
 
 pub(super) fn create(old: &OldServer<'_>) -> Result<()> {
-    let (etc, port) = (old.etc.display().to_string(), old.port()?.to_string());
+    let (etc, port) = (old.etc.display().to_string(), old.port().to_string());
     write_owned(&old.etc.join("password"), PASSWORD)?;
     let args = ["-D", old.data_dir(), "--auth-local=peer", "--auth-host=scram-sha-256", "--encoding=UTF8", "--locale=C.UTF-8"];
     let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).chain([format!("--pwfile={etc}/password")]).collect();
@@ -116,7 +116,7 @@ pub(super) fn command(old: &OldServer<'_>) -> (&'static str, Vec<String>) {
 }
 
 pub(super) async fn fill(old: &OldServer<'_>, rows: u32) -> Result<()> {
-    let (port, app) = (old.port()?, old.cluster.application());
+    let (port, app) = (old.port(), old.cluster.application());
     let admin = Connector::postgres(port, "postgres");
     let global_statements = [
         "CREATE DATABASE shop".to_owned(),

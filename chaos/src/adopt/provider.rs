@@ -38,7 +38,7 @@ pub(super) async fn block_writes(old: &OldServer<'_>) -> Result<()> {
 }
 
 async fn execute_all(old: &OldServer<'_>, statements: &[&str]) -> Result<()> {
-    let mut session = old.admin()?.open().await?;
+    let mut session = old.admin().open().await?;
     for statement in statements {
         session.run(statement).await.with_context(|| (*statement).to_owned())?;
     }

@@ -67,7 +67,6 @@ pub struct Builder {
     keep: bool,
     log_filter: String,
     json_logs: bool,
-    tags: BTreeMap<MemberId, Tags>,
     server_settings: BTreeMap<String, String>,
     joining: bool,
     idle: bool,
@@ -119,7 +118,6 @@ impl Builder {
             keep: false,
             log_filter: "info".into(),
             json_logs: false,
-            tags: BTreeMap::new(),
             server_settings: BTreeMap::new(),
             joining: false,
             idle: false,
@@ -263,12 +261,6 @@ impl Builder {
         self
     }
 
-    #[must_use]
-    pub fn tags(mut self, member: MemberId, tags: Tags) -> Self {
-        self.tags.insert(member, tags);
-        self
-    }
-
     /// Sets a database parameter on all servers.
     #[must_use]
     pub fn server_setting(mut self, name: &str, value: impl std::fmt::Display) -> Self {
@@ -361,7 +353,7 @@ impl Builder {
                     witness: usize::from(index) >= self.databases,
                     host: Layout::host(self.isolation, slot.number, id),
                     ports: Ports::for_member(slot.first_port, index),
-                    tags: self.tags.get(&id).cloned().unwrap_or_default(),
+                    tags: Tags::default(),
                 })
             })
             .collect::<Result<_>>()?;

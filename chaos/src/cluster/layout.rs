@@ -91,12 +91,6 @@ impl Member {
     pub fn read_write_address(&self) -> String {
         SocketAddr::new(self.host, self.ports.read_write).to_string()
     }
-
-    /// `host:port` of its router to a replica.
-    #[must_use]
-    pub fn read_only_address(&self) -> String {
-        SocketAddr::new(self.host, self.ports.read_only).to_string()
-    }
 }
 
 impl Ports {

@@ -145,16 +145,6 @@ impl Testbed {
         &self.cluster
     }
 
-    #[must_use]
-    pub fn record(&self) -> &Arc<Record> {
-        &self.record
-    }
-
-    #[must_use]
-    pub fn targets(&self) -> &Arc<Targets> {
-        &self.targets
-    }
-
     /// The total load: the measuring writer plus all clients.
     fn load(&self) -> Load {
         Load { writers: Load::light().writers + self.spec.clients, ..Load::light() }

@@ -105,7 +105,7 @@ impl Scenario<'_> {
 
     /// Runs after each fault, because a later full copy would hide missing rows.
     async fn check_all_rows(&self) -> Result<()> {
-        let [source, target] = [self.old.port()?, self.router()].map(|port| Connector::application(self.cluster, port));
+        let [source, target] = [self.old.port(), self.router()].map(|port| Connector::application(self.cluster, port));
         let count =
             format!("SELECT count(*) FROM moved WHERE id <= {}", source.query("SELECT max(id) FROM moved").await?.concat());
         wait_for("the old server's rows, or some are lost", async || {
@@ -136,7 +136,7 @@ impl Scenario<'_> {
     async fn skip_changes(&self) -> Result<()> {
         let app = self.cluster.application().database.clone();
         let slot = "FROM pg_replication_slots WHERE database = current_database()";
-        let mut session = Connector::postgres(self.old.port()?, &app).open().await?;
+        let mut session = Connector::postgres(self.old.port(), &app).open().await?;
         let login = self.login;
         session.run(&format!("ALTER ROLE \"{login}\" NOLOGIN")).await?;
         let skip = format!("SELECT pg_replication_slot_advance(slot_name, pg_current_wal_lsn()) {slot}");

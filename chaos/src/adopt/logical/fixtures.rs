@@ -81,7 +81,7 @@ const SUPERUSER_QUERIES: &[(&str, &str)] = &[
 
 impl Scenario<'_> {
     pub(super) async fn query_source(&self, database: &str, sql: &str) -> Result<Vec<String>> {
-        Connector::postgres(self.old.port()?, database).query(sql).await.with_context(|| sql.to_owned())
+        Connector::postgres(self.old.port(), database).query(sql).await.with_context(|| sql.to_owned())
     }
 
     pub(super) async fn fill(&self, rows: u32) -> Result<()> {
@@ -116,7 +116,7 @@ impl Scenario<'_> {
         }
         // If the sequence repeated a value after the cutover, the primary key would block all writers.
         let create_table = "CREATE TABLE moved (writer int, number int, id bigserial PRIMARY KEY)";
-        Connector::application(self.cluster, self.old.port()?).query(create_table).await.map(drop)
+        Connector::application(self.cluster, self.old.port()).query(create_table).await.map(drop)
     }
 
     /// Checks that `regent move-in` reports every blocker, then fixes them.
