@@ -111,8 +111,9 @@ enum Command {
   regent adopt --config regent.yaml --from /var/lib/mysql --dry-run
   regent adopt --config regent.yaml --from /var/lib/mysql --stop-unit mysql.service")]
     Adopt(adopt::AdoptArgs),
-    /// Check the source server in `move_in` for an online migration. Report what blocks replication and what is not migrated.
-    MoveIn(online::Args),
+    /// Check the server in the `source` section for an online migration. Report what blocks replication and what is not migrated.
+    #[command(visible_alias = "move-in")]
+    Migrate(online::Args),
     /// Upgrade PostgreSQL to a new major version. Rehearse on a copy first to find incompatibilities and the time needed.
     #[command(after_help = "Examples:
   regent upgrade --config regent.yaml --to /usr/lib/postgresql/18/bin --rehearse")]
@@ -254,7 +255,7 @@ impl Command {
                 Reason::BackupFailed
             }
             Self::Restore(_) | Self::VerifyBackup(_) | Self::Volume(_) => Reason::RestoreFailed,
-            Self::Adopt(_) | Self::MoveIn(_) => Reason::MigrationFailed,
+            Self::Adopt(_) | Self::Migrate(_) => Reason::MigrationFailed,
             Self::Init(_) | Self::Join(_) | Self::JoinService(_) => Reason::SetupFailed,
             Self::Upgrade(_) => Reason::UpgradeFailed,
             Self::Completion { .. } | Self::Manpages { .. } => Reason::InvalidRequest,
@@ -314,7 +315,7 @@ fn main() -> ExitCode {
         Command::Restore(args) => regent_dataops::run_restore(&args),
         Command::Volume(args) => restore::snapshot::run(&args),
         Command::Adopt(args) => adopt::run(&args),
-        Command::MoveIn(args) => online::run(&args),
+        Command::Migrate(args) => online::run(&args),
         Command::Upgrade(args) => upgrade::run(&args),
         Command::Versions => {
             print!("{}", regent_core::versions::markdown());

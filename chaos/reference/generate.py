@@ -64,12 +64,15 @@ def keys(node: Node, prefix: str) -> Iterator[Key]:
         if child.type != "field_declaration":
             yield from keys(child, prefix)
         elif "#[serde(skip)]" not in (above := preamble(child)):
-            name, kind = prefix + text(child.child_by_field_name("name")), text(child.child_by_field_name("type"))
+            serde = dict(re.findall(r'(\w+) = "(\w+)"', " ".join(line for line in above if line.startswith("#[serde"))))
+            name = prefix + serde.get("rename", text(child.child_by_field_name("name")))
+            kind = text(child.child_by_field_name("type"))
             comment = " ".join(line[3:].strip() for line in above if line.startswith("///"))
             parts = re.fullmatch(r"(.+) (?:Default: |(?=Required))(.+)\.", comment.replace("|", r"\|"))
             if not parts:
                 sys.exit(f"the key {name} needs a doc comment that ends with 'Default: VALUE.' or 'Required.'")
-            yield Key(name, re.findall(r"\w+", kind)[-1], kind.startswith("Vec<"), parts[1], parts[2])
+            alias = f" Older name: `{serde['alias']}`." if "alias" in serde else ""
+            yield Key(name, re.findall(r"\w+", kind)[-1], kind.startswith("Vec<"), parts[1] + alias, parts[2])
 
 
 def children(types: dict[str, Node], parent: Key) -> Iterator[Key]:

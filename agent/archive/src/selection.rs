@@ -157,7 +157,7 @@ fn choose_single(plans: Vec<HistoryPlan>) -> Result<HistoryPlan, Refusal> {
 fn ambiguous<'a>(plans: impl Iterator<Item = &'a HistoryPlan>) -> Refusal {
     let names: Vec<String> = plans.map(HistoryPlan::describe).collect();
     let why = Reason::TargetAmbiguous
-        .tag(format!("more than one backup history covers the target, select one with --founding: {}", names.join(", ")));
+        .tag(format!("more than one backup history covers the target, select one with --backup-history: {}", names.join(", ")));
     Refusal { why, before: None, after: None }
 }
 
@@ -257,7 +257,7 @@ mod tests {
         let histories = [(OWN, 0, (0, 300)), (OWN, 1, (110, 200)), (OWN, 2, (310, 400))];
         let selector = HistorySelector::Own(OWN.to_owned(), Some(2));
         let error = chosen(&histories, &selector, &RecoveryTarget::At(at(150))).expect_err("ambiguous");
-        assert!(error.contains("--founding") && error.contains(&history_id(OWN, 1)), "{error}");
+        assert!(error.contains("--backup-history") && error.contains(&history_id(OWN, 1)), "{error}");
         assert_eq!(chosen(&histories, &selector, &RecoveryTarget::At(at(50))).as_deref(), Ok(OWN));
     }
 

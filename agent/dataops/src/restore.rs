@@ -87,7 +87,7 @@ pub struct Args {
     from: Option<String>,
     /// Restore from this backup history, if a cluster of this name was bootstrapped more than once. A refused restore lists the
     /// IDs.
-    #[arg(long, value_name = "ID", visible_alias = "backup-history")]
+    #[arg(long = "backup-history", value_name = "ID", visible_alias = "founding")]
     founding: Option<String>,
     #[command(flatten)]
     only: OnlyArgs,

@@ -68,7 +68,7 @@ fn evaluate(engine: EngineKind, binary: &str, output: &str, source: &SourceProfi
                     "install the same major version, or a later one"
                 }
                 (TransferMethod::Copy, EngineKind::Postgres) if new > old => {
-                    "install the same version, or set `logical: true` in `move_in`"
+                    "install the same version, or set `logical: true` in `source`"
                 }
                 (TransferMethod::Copy, EngineKind::Mysql) => {
                     "install the same major version, or the next one with long-term support"

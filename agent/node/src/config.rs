@@ -109,11 +109,11 @@ pub struct Config {
     pub drain_ms: u64,
     /// MariaDB only. The router passes each [client's address](../connect/connection-strings.md) to the server and prevents
     /// clients from supplying their own. Must be the same on all members, including witnesses. Default: `false`.
-    #[serde(default)]
+    #[serde(default, rename = "proxy_protocol", alias = "tell_client_addresses")]
     pub tell_client_addresses: bool,
     /// How long a primary keeps serving after its supervisor is asked to stop, before it switches over. Pods use 2200 with the
     /// default `agent.proxiesSyncSeconds`, so that kube-proxy is idle again. Default: `0`.
-    #[serde(default)]
+    #[serde(default, rename = "switchover_delay_ms", alias = "hand_over_delay_ms")]
     pub hand_over_delay_ms: u64,
     /// The service manager's time between SIGTERM and SIGKILL (`TimeoutStopSec`). A primary has 60% of it to switch over. A
     /// server then has 30% to shut down cleanly. Pods use `terminationGracePeriodSeconds`. Default: `30000`.
@@ -135,7 +135,7 @@ pub struct Config {
     pub performance: bool,
     /// The source that this cluster replicates from until cutover, for an [online migration](../migrate/online.md) or a
     /// [standby cluster](../backup/standby-clusters.md). Must be the same on all members. Default: none.
-    #[serde(default)]
+    #[serde(default, rename = "source", alias = "move_in")]
     pub move_in: Option<MoveIn>,
     /// The hint reported, along with the addresses tried, if no agent admits this member.
     #[serde(skip)]

@@ -21,7 +21,7 @@ pub struct ExternalPrimary {
     endpoint: SourceEndpoint,
     address: String,
     pub site: Option<Site>,
-    /// `move_in.ca_file` is set. Otherwise another site's servers are verified with certificates from its agents.
+    /// `source.ca_file` is set. Otherwise another site's servers are verified with certificates from its agents.
     has_ca: bool,
     lineage: LineageFile,
     /// Shown to operators once this cluster accepts writes.
@@ -38,7 +38,7 @@ pub fn split_address(address: &str) -> Result<(String, u16), EngineError> {
 impl ExternalPrimary {
     fn read(move_in: &MoveIn, directory: &Path) -> Result<Self, String> {
         let has_ca = move_in.trust_anchors()?.is_some_and(|anchors| !anchors.trim().is_empty());
-        let site = move_in.site.as_ref().map(Site::new).transpose().map_err(|error| format!("move_in.site: {error:#}"))?;
+        let site = move_in.site.as_ref().map(Site::new).transpose().map_err(|error| format!("source.site: {error:#}"))?;
         let (endpoint, address, lineage) = (move_in.endpoint()?, move_in.from.clone(), LineageFile::open(directory));
         Ok(Self { endpoint, address, site, has_ca, lineage, warning: RwLock::default() })
     }
@@ -58,7 +58,7 @@ impl ExternalPrimary {
         let warn = |why: &String| {
             tracing::warn!(
                 why,
-                "Cannot connect to the source server: correct this, or remove `move_in` from the configuration after the cutover"
+                "Cannot connect to the source server: correct this, or remove `source` from the configuration after the cutover"
             );
         };
         Self::read(move_in, directory).inspect_err(warn).ok()

@@ -19,7 +19,7 @@ fn assert_fails(args: &[&str], status: i32, reason: Reason) {
 #[test]
 fn an_unusable_configuration_has_the_same_code_in_every_command() {
     for file in ["missing.yaml", "broken.yaml"] {
-        for command in ["agent", "run", "check", "backup", "move-in"] {
+        for command in ["agent", "run", "check", "backup", "migrate", "move-in"] {
             assert_fails(&[command, "--config", file], 1, Reason::ConfigInvalid);
         }
         for command in ["restore", "adopt", "upgrade"] {

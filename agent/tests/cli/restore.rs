@@ -186,9 +186,9 @@ fn ambiguous_cluster_name_requires_a_backup_history_id() {
     let latest = ["--latest", "--dry-run"];
     fixture.assert_refused(
         &latest,
-        &["more than one backup history", "[TargetAmbiguous]", "--founding", &format!("{HISTORY} (since"), "two (since"],
+        &["more than one backup history", "[TargetAmbiguous]", "--backup-history", &format!("{HISTORY} (since"), "two (since"],
     );
-    let (ok, text) = fixture.run("mariadb", &["--latest", "--dry-run", "--founding=two"]);
+    let (ok, text) = fixture.run("mariadb", &["--latest", "--dry-run", "--backup-history=two"]);
     assert!(ok && text.contains("history  two"), "{text}");
     // The marker in the data directory selects the backup history.
     fs::create_dir(fixture.path("data/db")).expect("a data directory");
@@ -196,7 +196,7 @@ fn ambiguous_cluster_name_requires_a_backup_history_id() {
     fixture.assert_refused(&latest, &["the restore would fail", "--in-place"]);
     let (ok, text) = fixture.run("mariadb", &["--latest", "--dry-run", "--in-place"]);
     assert!(ok && text.contains(&format!("history  {HISTORY}")), "{text}");
-    fixture.assert_refused(&["--at", "2026-11-20T10:00:00Z"], &["nearest restorable time", "--founding", "two (since"]);
+    fixture.assert_refused(&["--at", "2026-11-20T10:00:00Z"], &["nearest restorable time", "--backup-history", "two (since"]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! `regent move-in`: read-only checks of the source server, which can run days before an online migration.
+//! `regent migrate`: read-only checks of the source server, which can run days before an online migration.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::server_version::TransferMethod;
 /// Longer than the command takes.
 const CERT_VALIDITY: Duration = Duration::from_secs(24 * 3600);
 
-// Arguments of `regent move-in`.
+// Arguments of `regent migrate`.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
@@ -44,7 +44,7 @@ struct Report<'a> {
 pub fn run(args: &Args) -> anyhow::Result<()> {
     let config = args.source.load()?;
     let move_in = config.move_in.as_ref().with_context(|| {
-        Reason::ConfigInvalid.tag("the configuration has no `move_in` section: specify the source server there")
+        Reason::ConfigInvalid.tag("the configuration has no `source` section: specify the source server there")
     })?;
     let me = config.configured_id().unwrap_or(MemberId(1));
     let members: Vec<MemberId> =

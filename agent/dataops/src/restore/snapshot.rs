@@ -74,7 +74,7 @@ pub struct Args {
     #[arg(long, value_name = "CLUSTER", requires = "url")]
     from: Option<String>,
     /// Use this backup history instead of the snapshot's own.
-    #[arg(long, value_name = "ID", requires = "from", visible_alias = "backup-history")]
+    #[arg(long = "backup-history", value_name = "ID", requires = "from", visible_alias = "founding")]
     founding: Option<String>,
     /// Restore the snapshot and replay to the end of the archive.
     #[arg(long)]
@@ -201,8 +201,9 @@ async fn recover(
     let cluster = args.from.as_deref().unwrap_or(&journal.mark.cluster);
     if args.founding.is_none() {
         let surviving = crate::repository::forks::surviving(&store, cluster, &journal.mark.founding).await?;
-        let reason =
-            format!("the snapshot's backup history was abandoned for the fork {surviving}: select a history with --founding");
+        let reason = format!(
+            "the snapshot's backup history was abandoned for the fork {surviving}: select a history with --backup-history"
+        );
         anyhow::ensure!(surviving == journal.mark.founding, regent_core::Reason::BackupForked.tag(reason));
     }
     let history = BackupHistory::open(&store, cluster, args.founding.as_deref().unwrap_or(&journal.mark.founding));

@@ -20,10 +20,7 @@ impl Config {
             return Err("router_allow: list at least one network, or remove the setting to accept all clients".to_owned());
         }
         if self.tell_client_addresses && self.engine != EngineKind::Mariadb {
-            return Err(format!(
-                "tell_client_addresses: {} does not support the PROXY protocol: remove the setting",
-                self.engine
-            ));
+            return Err(format!("proxy_protocol: {} does not support the PROXY protocol: remove the setting", self.engine));
         }
         let (mut ids, mut names, mut addresses) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
         for member in &self.members {

@@ -1,4 +1,4 @@
-//! The `move_in` section of the configuration file: the server or cluster that this cluster replicates from until cutover.
+//! The `source` section of the configuration file: the server or cluster that this cluster replicates from until cutover.
 
 use std::path::PathBuf;
 
@@ -29,7 +29,7 @@ pub struct MoveIn {
     pub(crate) ca_file: Option<PathBuf>,
     /// MySQL and MariaDB, with `from` only. You stop writes on the source yourself before cutover. Regent checks that you did,
     /// and never blocks or re-enables writes there. Default: `false`.
-    #[serde(default)]
+    #[serde(default, rename = "manual_fencing", alias = "closed_by_hand")]
     pub closed_by_hand: bool,
     /// PostgreSQL, with `from` only. Migrate by [logical replication](../migrate/logical-replication.md): the cluster bootstraps
     /// normally and its primary subscribes to the source. Default: `false`.
@@ -57,7 +57,7 @@ impl MoveIn {
         let address = self.from.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
         // A site has no fixed address: its current primary is looked up later.
         let address = address.or_else(|| self.site.is_some().then_some(("", 0)));
-        let (host, port) = address.ok_or_else(|| format!("move_in.from: '{}' is not host:port", self.from))?;
+        let (host, port) = address.ok_or_else(|| format!("source.from: '{}' is not host:port", self.from))?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let (login, password) = (self.login.clone(), read_user_password(&self.password_file)?);
         let (is_site, closed_by_hand) = (self.site.is_some(), self.closed_by_hand);
@@ -66,14 +66,14 @@ impl MoveIn {
 
     pub fn trust_anchors(&self) -> Result<Option<String>, String> {
         let read = |path: &PathBuf| {
-            std::fs::read_to_string(path).map_err(|error| format!("move_in.ca_file: cannot read {}: {error}", path.display()))
+            std::fs::read_to_string(path).map_err(|error| format!("source.ca_file: cannot read {}: {error}", path.display()))
         };
         self.ca_file.as_ref().map(read).transpose()
     }
 
     pub(super) fn check(&self, engine: EngineKind, members: &[PeerConfig]) -> Result<(), String> {
         if self.logical && (self.site.is_some() || engine != EngineKind::Postgres) {
-            return Err("move_in.logical: requires a single PostgreSQL source in `from`: remove it".to_owned());
+            return Err("source.logical: requires a single PostgreSQL source in `from`: remove it".to_owned());
         }
         if self.closed_by_hand && (self.site.is_some() || engine == EngineKind::Postgres) {
             let reason = if self.site.is_some() {
@@ -81,30 +81,30 @@ impl MoveIn {
             } else {
                 "only Regent can verify that a running PostgreSQL server accepts no writes"
             };
-            return Err(format!("move_in.closed_by_hand: {reason}: remove it"));
+            return Err(format!("source.manual_fencing: {reason}: remove it"));
         }
         if let Some(site) = &self.site {
             let is_loopback =
                 |api: &String| api.starts_with("127.") || api.starts_with("[::1]:") || api.starts_with("localhost:");
             return match site.api.iter().find(|api| !has_port(api)) {
-                _ if !self.from.is_empty() => Err("move_in: set either `from` (one server) or `site` (a cluster)".to_owned()),
+                _ if !self.from.is_empty() => Err("source: set either `from` (one server) or `site` (a cluster)".to_owned()),
                 None if site.api.is_empty() => {
-                    Err("move_in.site.api: list the API address (host:port) of each member of that site".to_owned())
+                    Err("source.site.api: list the API address (host:port) of each member of that site".to_owned())
                 }
-                Some(invalid) => Err(format!("move_in.site.api: '{invalid}' is not host:port")),
+                Some(invalid) => Err(format!("source.site.api: '{invalid}' is not host:port")),
                 None if site.ca_file.is_none() && !site.api.iter().all(is_loopback) => {
-                    Err("move_in.site.ca_file: specify the CA of that site's agents, or the token would be sent in clear text"
+                    Err("source.site.ca_file: specify the CA of that site's agents, or the token would be sent in clear text"
                         .to_owned())
                 }
                 None => Ok(()),
             };
         }
         if !has_port(&self.from) {
-            return Err(format!("move_in.from: '{}' is not host:port", self.from));
+            return Err(format!("source.from: '{}' is not host:port", self.from));
         }
         if let Some(member) = members.iter().find(|member| member.database == self.from) {
             return Err(format!(
-                "move_in.from: {} is the server of {}: specify the source server, or remove `move_in` after the cutover",
+                "source.from: {} is the server of {}: specify the source server, or remove `source` after the cutover",
                 self.from, member.name
             ));
         }
@@ -120,7 +120,7 @@ impl MoveIn {
     pub fn advice(&self) -> Option<&'static str> {
         // Without a CA, validation accepts only loopback addresses, such as the end of a tunnel.
         self.site.as_ref().filter(|site| site.ca_file.is_none()).map(|_| {
-            "move_in.site.ca_file is missing, so the token is sent over plain HTTP: a site on Kubernetes refuses it, unless the \
+            "source.site.ca_file is missing, so the token is sent over plain HTTP: a site on Kubernetes refuses it, unless the \
              tunnel ends in the pod itself. Specify the CA of that site's agents; on Kubernetes it is ca.crt in ConfigMap \
              NAME-regent"
         })

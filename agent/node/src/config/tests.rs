@@ -69,8 +69,8 @@ fn parse_errors_name_the_key_or_line() {
 
 #[test]
 fn proxy_protocol_requires_mariadb() {
-    let text = format!("{VALID}tell_client_addresses: true\n");
-    assert!(message(&text).contains("tell_client_addresses: mysql does not support the PROXY protocol"));
+    let text = format!("{VALID}proxy_protocol: true\n");
+    assert!(message(&text).contains("proxy_protocol: mysql does not support the PROXY protocol"));
     assert!(load(&text.replace("engine: mysql", "engine: mariadb")).is_ok_and(|config| config.tell_client_addresses));
 }
 
@@ -129,8 +129,22 @@ fn client_rules_come_from_exactly_one_source() {
 }
 
 #[test]
+fn renamed_keys_accept_both_names() {
+    for [source, fencing, proxy, delay] in [
+        ["source", "manual_fencing", "proxy_protocol", "switchover_delay_ms"],
+        ["move_in", "closed_by_hand", "tell_client_addresses", "hand_over_delay_ms"],
+    ] {
+        let section = format!("{source}: {{ from: \"old:3306\", login: root, password_file: /p, {fencing}: true }}");
+        let text = format!("{VALID}{section}\n{proxy}: true\n{delay}: 7\n");
+        let config = load(&text.replace("engine: mysql", "engine: mariadb")).expect("valid");
+        assert_eq!((config.tell_client_addresses, config.hand_over_delay_ms), (true, 7));
+        assert!(config.move_in.expect("a source").closed_by_hand);
+    }
+}
+
+#[test]
 fn migration_source_must_not_be_a_member() {
-    let with = |from: &str| format!("{VALID}move_in: {{ from: \"{from}\", login: root, password_file: /p }}\n");
+    let with = |from: &str| format!("{VALID}source: {{ from: \"{from}\", login: root, password_file: /p }}\n");
     assert!(load(&with("old:3306")).expect("good").move_in.is_some());
     assert!(message(&with("old")).contains("is not host:port"));
     assert!(message(&with("127.0.0.1:14")).contains("is the server of m2"));
@@ -138,7 +152,7 @@ fn migration_source_must_not_be_a_member() {
 
 #[test]
 fn source_site_is_configured_by_its_api_addresses() {
-    let with = |source: &str| format!("{VALID}move_in: {{ {source}, login: root, password_file: /p }}\n");
+    let with = |source: &str| format!("{VALID}source: {{ {source}, login: root, password_file: /p }}\n");
     let site = |api: &str| with(&format!("site: {{ api: [{api}], token_file: /t, ca_file: /c }}"));
     let good = site("\"a1:8008\", \"a2:8008\"");
     assert!(load(&good).expect("good").move_in.is_some());

@@ -190,8 +190,5 @@ fn list_others(others: &[&HistoryRecord]) -> String {
         return String::new();
     }
     let names = others.iter().rev().take(MAX_LISTED).map(|record| format!("{} (since {})", record.id, record.at));
-    format!(
-        "; other backup histories have this name, select one with --backup-history (--founding): {}",
-        names.collect::<Vec<_>>().join(", ")
-    )
+    format!("; other backup histories have this name, select one with --backup-history: {}", names.collect::<Vec<_>>().join(", "))
 }

@@ -87,7 +87,7 @@ impl SiteTrust {
             _ => {
                 return Err(format!(
                     "the other site publishes no certificate that verifies {address}: upgrade its agents, or specify the CA of \
-                     its servers in `move_in.ca_file` ({})",
+                     its servers in `source.ca_file` ({})",
                     self.failure
                 ));
             }
@@ -201,7 +201,7 @@ mod tests {
     fn missing_anchors_endpoint_suggests_an_upgrade() {
         let servers = SiteTrust { failure: "no such path".to_owned(), ..SiteTrust::default() };
         let error = servers.trust("a:1").expect_err("nothing is known");
-        assert!(error.contains("upgrade") && error.contains("move_in.ca_file"), "{error}");
+        assert!(error.contains("upgrade") && error.contains("source.ca_file"), "{error}");
     }
 
     #[test]
