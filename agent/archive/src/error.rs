@@ -51,7 +51,7 @@ pub enum Error {
     #[error("the backup history has forked: {}", .0.reason)]
     Forked(Box<crate::fork::Fork>),
     /// An operation on a local file or directory failed.
-    #[error("{what} {}: {source}", .path.display())]
+    #[error("cannot {what} {}: {source}", .path.display())]
     Local {
         /// The failed action.
         what: &'static str,

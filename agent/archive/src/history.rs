@@ -167,14 +167,14 @@ impl BackupHistory {
 
 /// Creates `target`, and checks that it is empty and has `bytes` of free space.
 fn prepare_dir(target: &Path, bytes: u64) -> Result<(), Error> {
-    fs::create_dir_all(target).map_err(Error::local("make", target))?;
+    fs::create_dir_all(target).map_err(Error::local("create", target))?;
     if fs::read_dir(target).map_err(Error::local("read", target))?.next().is_some() {
         return Err(Error::Invalid(
             Reason::DataDirectoryNotEmpty
                 .tag(format!("{} is not empty: choose another directory, or move its contents", target.display())),
         ));
     }
-    let stats = rustix::fs::statvfs(target).map_err(|error| Error::local("measure", target)(error.into()))?;
+    let stats = rustix::fs::statvfs(target).map_err(|error| Error::local("read the free space of", target)(error.into()))?;
     let free = stats.f_bavail.saturating_mul(stats.f_frsize);
     if free < bytes {
         let (free, bytes) = (free >> 20, bytes >> 20);

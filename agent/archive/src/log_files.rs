@@ -108,7 +108,7 @@ impl LogAssembler {
             let Some((.., file, length)) = &mut self.open else { continue };
             // WAL keeps its offsets. A binlog piece may omit transactions that were archived earlier.
             let at = if self.engine == EngineKind::Postgres { extent.offset } else { *length };
-            file.write_all_at(data, at).map_err(Error::local("write below", &self.dest))?;
+            file.write_all_at(data, at).map_err(Error::local("write a file in", &self.dest))?;
             *length = at + extent.bytes;
             if let Some((cut, windows)) = self.cut.as_mut().zip(windows.get(index)) {
                 cut.add_windows((self.written.len() - 1, at), windows);
@@ -128,7 +128,7 @@ impl LogAssembler {
         }
         // Binlogs of different members share names but not contents. A WAL segment is the same on all members.
         let dir = if self.engine == EngineKind::Postgres { self.dest.clone() } else { self.dest.join(epoch.to_string()) };
-        fs::create_dir_all(&dir).map_err(Error::local("make", &dir))?;
+        fs::create_dir_all(&dir).map_err(Error::local("create", &dir))?;
         let path = dir.join(name);
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(&path);
         let file = file.and_then(|file| file.write_all_at(prefix, 0).map(|()| file)).map_err(Error::local("write", &path))?;
@@ -280,7 +280,7 @@ impl LogAssembler {
                 file.set_len(size.min(end - start))?;
                 file.set_len(size)
             });
-            cut.map_err(Error::local("cut", path))?;
+            cut.map_err(Error::local("truncate", path))?;
             files.insert(path.clone());
         }
         for (_, path) in self.written.iter().filter(|(_, path)| !files.contains(path)) {
@@ -339,7 +339,7 @@ fn cut_binlog(
     }
     // The start of an incomplete last transaction.
     let torn = scanner.open_txn().map(|(_, from)| from);
-    file.set_len(torn.unwrap_or_else(|| scanner.offset())).map_err(Error::local("cut", path))
+    file.set_len(torn.unwrap_or_else(|| scanner.offset())).map_err(Error::local("truncate", path))
 }
 
 /// Assigns an LSN at or before a timeline fork to the parent timeline.

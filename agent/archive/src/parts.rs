@@ -46,7 +46,7 @@ impl Item {
         match self {
             Self::Link { path, to } if escapes_root(to) => Err(format!("{} links to {}", path.display(), to.display())),
             _ if self.path().components().all(|part| matches!(part, Component::Normal(_))) => Ok(()),
-            _ => Err(format!("it names {}", self.path().display())),
+            _ => Err(format!("it contains the unsafe path {}", self.path().display())),
         }
     }
 }
@@ -123,7 +123,7 @@ pub(crate) fn read(root: &Path, items: &[Item]) -> Result<Vec<u8>, Error> {
         let (full, start) = (root.join(path), part.len());
         part.resize(start + usize::try_from(*bytes).unwrap_or(0), 0);
         let read = fs::open(&full).and_then(|file| file.read_exact_at(&mut part[start..], *offset));
-        read.map_err(Error::local("read the whole of", &full))?;
+        read.map_err(Error::local("read all of", &full))?;
     }
     Ok(part)
 }
@@ -150,16 +150,16 @@ pub(crate) fn create(root: &Path, name: &str, items: &[Item], mut rest: &[u8]) -
         item.check().map_err(|reason| Error::damaged(name, reason))?;
         let full = root.join(item.path());
         if let Some(dir) = full.parent() {
-            fs::create_dir_all(dir).map_err(Error::local("make", dir))?;
+            fs::create_dir_all(dir).map_err(Error::local("create", dir))?;
         }
         match item {
             Item::Folder { mode, .. } => {
                 let created = fs::create_dir_all_with_mode(&full, 0o700);
                 created
                     .and_then(|()| fs::set_permissions(&full, PermissionsExt::from_mode(mode & DIRECTORY_MODES)))
-                    .map_err(Error::local("make", &full))?;
+                    .map_err(Error::local("create", &full))?;
             }
-            Item::Link { to, .. } => fs::symlink(to, &full).map_err(Error::local("make", &full))?,
+            Item::Link { to, .. } => fs::symlink(to, &full).map_err(Error::local("create", &full))?,
             Item::File { mode, size, offset, bytes, .. } => {
                 let len = usize::try_from(*bytes).ok().filter(|bytes| *bytes <= rest.len());
                 let (data, others) = rest.split_at(len.ok_or_else(|| Error::damaged(name, "it is truncated"))?);

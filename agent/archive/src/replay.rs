@@ -76,7 +76,7 @@ fn install_wal(log: &Log, end: &WalPosition, wal: &Path) -> Result<(), Error> {
         let Some(name) = file.file_name().and_then(|name| name.to_str()) else { continue };
         if is_segment(name) {
             // The server reads whole segments. The padding reads as zeros, which end the WAL.
-            pad_segment(file).map_err(Error::local("fill up", file))?;
+            pad_segment(file).map_err(Error::local("pad", file))?;
         } else if !name.ends_with(".history") {
             continue;
         }

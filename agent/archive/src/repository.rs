@@ -63,7 +63,7 @@ pub struct StoreSettings {
     /// Options of the store, `name = value` on each line, as the `object_store` library names them; or a folder with a file for each.
     #[serde(default)]
     pub options_file: Option<PathBuf>,
-    /// Key of `age`; without it nothing is encrypted by us.
+    /// The `age` key. Without it, Regent does not encrypt backups.
     #[serde(default)]
     pub key_file: Option<PathBuf>,
 }

@@ -169,7 +169,7 @@ fn merge_refusals(mut refusals: Vec<Refusal>) -> Refusal {
     let index = refusals.iter().rposition(|refusal| refusal.before.is_some() || refusal.after.is_some());
     let chosen = index.map(|index| refusals.swap_remove(index)).or_else(|| refusals.pop());
     let why = chosen.map_or_else(
-        || Reason::NoBaseBackup.tag("there is no backup of these data yet: take one with `regentctl backup now`"),
+        || Reason::NoBaseBackup.tag("there is no backup of the current data yet: take one with `regentctl backup now`"),
         |chosen| chosen.why,
     );
     Refusal { why, before, after }
@@ -246,7 +246,8 @@ mod tests {
         let selector = HistorySelector::Own(OWN.to_owned(), Some(1));
         let before = [(OWN, 0, (0, 100))];
         assert!(
-            chosen(&before, &selector, &RecoveryTarget::Latest).is_err_and(|error| error.contains("no backup of these data"))
+            chosen(&before, &selector, &RecoveryTarget::Latest)
+                .is_err_and(|error| error.contains("no backup of the current data"))
         );
         assert_eq!(
             chosen(&before, &selector, &RecoveryTarget::At(at(50))).as_deref(),

@@ -22,7 +22,7 @@ impl BinaryDirs {
             .supervisor
             .as_ref()
             .with_context(|| Reason::WrongMember.tag("a witness has no database: leave it as it is"))?;
-        let binary = Path::new(supervisor.command.first().context("`supervisor.command` names no program")?);
+        let binary = Path::new(supervisor.command.first().context("`supervisor.command` does not name a binary")?);
         let old = binary.parent().filter(|dir| dir.is_absolute()).with_context(|| {
             Reason::ConfigInvalid.tag(format!(
                 "put the absolute path of {} into `supervisor.command`: it locates the old version's binaries",
@@ -104,9 +104,9 @@ pub(crate) fn has_old_binaries(config: &Config, major: &str) -> bool {
 
 /// The directory of the configured server binary.
 fn configured_dir(supervisor: &Supervisor) -> anyhow::Result<PathBuf> {
-    let binary = Path::new(supervisor.command.first().context("`supervisor.command` names no program")?);
+    let binary = Path::new(supervisor.command.first().context("`supervisor.command` does not name a binary")?);
     match &supervisor.root {
-        Some(_) => binary.parent().map(Path::to_owned).context("`supervisor.command` names no program"),
+        Some(_) => binary.parent().map(Path::to_owned).context("`supervisor.command` does not name a binary"),
         None => old_binaries::binary_dir(binary),
     }
 }
@@ -114,7 +114,7 @@ fn configured_dir(supervisor: &Supervisor) -> anyhow::Result<PathBuf> {
 fn version(supervisor: &Supervisor, dir: &Path) -> anyhow::Result<Version> {
     let binary = dir.join("postgres");
     let mut command = crate::server_user::server_binary(supervisor, &binary)?;
-    let output = command.arg("--version").output().with_context(|| format!("run {}", binary.display()))?;
+    let output = command.arg("--version").output().with_context(|| format!("cannot run {}", binary.display()))?;
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     let verdict = versions::check_version(EngineKind::Postgres, &stdout);
     ensure!(!verdict.refuses(false), "{}: {}", binary.display(), verdict.message);

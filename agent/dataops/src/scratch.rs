@@ -136,7 +136,7 @@ fn clear_leftover(scratch: &Path) -> anyhow::Result<()> {
 pub(crate) fn check_unused(config: &Config, suffix: &str) -> anyhow::Result<()> {
     let file = locate(config, suffix).ok().and_then(|(copy, _)| fs::open(with_suffix(&copy, LOCK)).ok());
     let is_used = file.is_some_and(|file| flock(&file, FlockOperation::NonBlockingLockShared).is_err());
-    ensure!(!is_used, Reason::OperationPending.tag("a base backup or a dump is running on this member: wait for its end"));
+    ensure!(!is_used, Reason::OperationPending.tag("a base backup or a dump is running on this member: wait for it to finish"));
     Ok(())
 }
 
@@ -153,8 +153,9 @@ impl Claim {
         if !path.with_file_name("").exists() {
             return Ok(None);
         }
-        let lock = lock(&path)?
-            .with_context(|| format!("another `regent restore --{}` runs on this member: wait for its end", &suffix[1..]))?;
+        let lock = lock(&path)?.with_context(|| {
+            format!("another `regent restore --{}` is running on this member: wait for it to finish", &suffix[1..])
+        })?;
         Ok(Some(Self { path, _lock: lock }))
     }
 }

@@ -194,7 +194,9 @@ async fn check_raft_state(config: &Config, me: MemberId) -> anyhow::Result<()> {
 fn check_durability(config: &Config, durability: Durability, required_acks: u32) -> anyhow::Result<()> {
     ensure!(
         (durability, required_acks) == (config.settings.durability, config.settings.required_acks),
-        "the new cluster begins with the file's `settings`: write there on all members what counted last: durability {durability:?}, required_acks {required_acks}"
+        "the new cluster takes `settings` from the configuration file, which differ from those in effect: set durability {} \
+         and required_acks {required_acks} there on all members",
+        serde_json::to_string(&durability)?
     );
     Ok(())
 }

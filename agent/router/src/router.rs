@@ -56,7 +56,7 @@ pub enum RouterError {
     #[error("cannot open router port {address}: {source}: choose a free address for it in the configuration")]
     Listen { address: SocketAddr, source: io::Error },
     /// The registry already has a router's metrics.
-    #[error("register the router's metrics: {0}")]
+    #[error("cannot register the router's metrics: {0}")]
     Metrics(#[from] prometheus::Error),
 }
 
@@ -160,7 +160,7 @@ impl Router {
                 Arc::clone(&workers),
             ));
         }
-        tracing::info!(%read_write, read_only = ?read_only_address, "router listens");
+        tracing::info!(%read_write, read_only = ?read_only_address, "The router is listening");
         let handle = RouterHandle { table: Arc::new(sender), proxy_headers, workers };
         Ok(Self { handle, read_write, read_only: read_only_address, stop, tasks })
     }

@@ -109,7 +109,7 @@ impl UnackedTail {
     fn truncate(self, data_dir: &Path) -> Result<u64, Error> {
         sync_dir(data_dir)?;
         let cut = self.file.set_len(self.cut.at).and_then(|()| self.file.sync_all());
-        cut.map_err(Error::path("cut", &data_dir.join(&self.name)))?;
+        cut.map_err(Error::path("truncate", &data_dir.join(&self.name)))?;
         Ok(self.cut.transactions)
     }
 }

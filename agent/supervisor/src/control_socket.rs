@@ -171,7 +171,9 @@ impl ControlSocket {
 impl Token {
     fn generate(socket: &Path, mode: u32) -> Result<Self, Error> {
         let (source, mut bytes) = (Path::new("/dev/urandom"), [0; 16]);
-        fs::open(source).and_then(|mut file| file.read_exact(&mut bytes)).map_err(Error::path("draw from", source))?;
+        fs::open(source)
+            .and_then(|mut file| file.read_exact(&mut bytes))
+            .map_err(Error::path("read random bytes from", source))?;
         let token = Self { file: token_file(socket), text: hex::encode(bytes), mode };
         token.write()?;
         Ok(token)
@@ -205,14 +207,14 @@ fn bind_abstract(path: &Path) -> Result<UnixListener, Error> {
     let name = name.as_os_str().as_bytes().get(1..).unwrap_or_default();
     let address = SocketAddr::from_abstract_name(name).map_err(Error::system("name the socket"))?;
     let listener = UnixListener::bind_addr(&address).map_err(Error::system("bind"))?;
-    listener.set_nonblocking(true).map_err(Error::system("make it non-blocking"))?;
+    listener.set_nonblocking(true).map_err(Error::system("make the socket non-blocking"))?;
     Ok(listener)
 }
 
 /// Replaces a stale socket file, and fails on a live one.
 fn listen(path: &Path) -> Result<UnixListener, Error> {
     if let Some(dir) = path.parent() {
-        fs::create_dir_all(dir).map_err(Error::path("make", dir))?;
+        fs::create_dir_all(dir).map_err(Error::path("create", dir))?;
     }
     match fs::symlink_metadata(path) {
         Ok(meta) if !meta.file_type().is_socket() => {
@@ -223,11 +225,11 @@ fn listen(path: &Path) -> Result<UnixListener, Error> {
         }
         Ok(_) => fs::remove_file(path).map_err(Error::path("remove the stale socket", path))?,
         Err(error) if error.kind() == ErrorKind::NotFound => {}
-        Err(error) => return Err(Error::path("look at", path)(error)),
+        Err(error) => return Err(Error::path("inspect", path)(error)),
     }
     let listener = fs::bind(path).map_err(Error::path("listen on", path))?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o600)).map_err(Error::path("protect", path))?;
-    listener.set_nonblocking(true).map_err(Error::path("make non-blocking", path))?;
+    listener.set_nonblocking(true).map_err(Error::path("set non-blocking mode on", path))?;
     Ok(listener)
 }
 

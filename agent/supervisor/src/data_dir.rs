@@ -43,7 +43,7 @@ pub(crate) const UNFINISHED: &str = ".unfinished";
 pub(crate) fn create_dirs(options: &Options, account: Option<&Account>) -> Result<(), Error> {
     for dir in [options.parent(), &options.run_dir] {
         if !exists(dir)? {
-            fs::create_dir_all(dir).map_err(Error::path("make", dir))?;
+            fs::create_dir_all(dir).map_err(Error::path("create", dir))?;
             set_owner(dir, account)?;
         }
     }
@@ -54,7 +54,7 @@ pub(crate) fn create_dirs(options: &Options, account: Option<&Account>) -> Resul
 pub(crate) fn reset_tmp(options: &Options, account: Option<&Account>) -> Result<(), Error> {
     let tmp = options.sibling(TMP);
     remove_tree(&tmp)?;
-    fs::create_dir_with_mode(&tmp, 0o700).map_err(Error::path("make", &tmp))?;
+    fs::create_dir_with_mode(&tmp, 0o700).map_err(Error::path("create", &tmp))?;
     set_owner(&tmp, account)
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn exists(path: &Path) -> Result<bool, Error> {
     match fs::symlink_metadata(path) {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(Error::path("look at", path)(error)),
+        Err(error) => Err(Error::path("inspect", path)(error)),
     }
 }
 

@@ -14,7 +14,7 @@ pub enum Error {
     #[error("{0}")]
     Options(String),
     /// A system call on a path failed.
-    #[error("{doing} {}: {source}", path.display())]
+    #[error("cannot {doing} {}: {source}", path.display())]
     Path {
         /// The attempted operation, as a bare verb.
         doing: &'static str,
@@ -22,7 +22,7 @@ pub enum Error {
         source: io::Error,
     },
     /// A system call failed.
-    #[error("{doing}: {source}")]
+    #[error("cannot {doing}: {source}")]
     System {
         /// The attempted operation.
         doing: &'static str,

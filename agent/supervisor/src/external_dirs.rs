@@ -93,7 +93,7 @@ pub fn stage_all(server: Server<'_>, from: &Path, dirs: &[ExternalDir]) -> Resul
 pub fn install(data: &Path) -> Result<(), Error> {
     let list = read_list(&list_file(data))?;
     for external in &list {
-        let owner = fs::metadata(&external.dir).map_err(Error::path("look at", &external.dir))?;
+        let owner = fs::metadata(&external.dir).map_err(Error::path("inspect", &external.dir))?;
         let owner = account((owner.uid(), owner.gid()));
         let (new, moving) = (external.dir.join(NEW), external.dir.join(MOVING));
         if new.exists() {
@@ -145,7 +145,7 @@ const KEYRING_FILES: [&str; 2] = ["mysqld.my", "component_*.cnf"];
 
 /// Copies the keyring configuration from `data` to the clone that will replace it.
 pub(crate) fn copy_keyring(data: &Path, new: &Path) -> Result<(), Error> {
-    let meta = fs::metadata(new).map_err(Error::path("look at", new))?;
+    let meta = fs::metadata(new).map_err(Error::path("inspect", new))?;
     let owner = account((meta.uid(), meta.gid()));
     for name in list_matching(data, &KEYRING_FILES.map(str::to_owned))? {
         if !new.join(&name).exists() {
@@ -177,7 +177,7 @@ fn old_list_file(data: &Path) -> PathBuf {
 }
 
 fn write_list(data: &Path, list: &[ExternalDir]) -> Result<(), Error> {
-    let text = serde_json::to_string(list).map_err(|error| Error::Refused(format!("describe directories: {error}")))?;
+    let text = serde_json::to_string(list).map_err(|error| Error::Refused(format!("cannot serialize directories: {error}")))?;
     write_durably(&list_file(data), &text, None)
 }
 

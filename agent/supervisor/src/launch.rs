@@ -62,7 +62,7 @@ pub fn command_as(user: Option<&str>, root: Option<&Path>, chroot: bool, program
     }
     let spec =
         Spec { root, account, parent: std::process::id(), cwd: "/".into(), program: program.to_owned(), ..Spec::default() };
-    let text = serde_json::to_string(&spec).map_err(|error| Error::Refused(format!("describe the program: {error}")))?;
+    let text = serde_json::to_string(&spec).map_err(|error| Error::Refused(format!("cannot serialize the program: {error}")))?;
     let mut command = Command::new("/proc/self/exe");
     command.arg(COMMAND).arg(text);
     Ok(command)

@@ -74,7 +74,7 @@ impl Link {
         if matches!(event, Event::Progress { .. }) && backlog > PROGRESS_MAX {
             return Ok(());
         }
-        let line = serde_json::to_vec(event).map_err(|error| Error::Refused(format!("write an event: {error}")))?;
+        let line = serde_json::to_vec(event).map_err(|error| Error::Refused(format!("cannot write an event: {error}")))?;
         if backlog + line.len() > BACKLOG_MAX {
             return Err(Error::Refused("the agent is not reading its connection".to_owned()));
         }

@@ -52,7 +52,7 @@ pub fn repair(data_dir: &Path) -> Result<usize, Error> {
     let kept: Vec<String> = known[missing..].iter().filter(|name| size(name) >= Some(MAGIC_LEN)).cloned().collect();
     let mut removed = known.len() - kept.len();
     if kept != listed {
-        let meta = fs::metadata(data_dir).map_err(Error::path("look at", data_dir))?;
+        let meta = fs::metadata(data_dir).map_err(Error::path("inspect", data_dir))?;
         let owner = Account::owner_of(&meta);
         write_durably(&index, &kept.iter().map(|name| format!("{name}\n")).collect::<String>(), Some(&owner))?;
     }

@@ -43,7 +43,7 @@ const MAX_SKIPPED: u32 = 100_000;
 /// # Errors
 /// There are too many of them, or a file cannot be written or synced.
 pub fn skip_to(pg_wal: &Path, next: u32, archive: bool) -> Result<usize, Error> {
-    let owner = fs::metadata(pg_wal).map_err(Error::path("look at", pg_wal))?;
+    let owner = fs::metadata(pg_wal).map_err(Error::path("inspect", pg_wal))?;
     let owner = Account::owner_of(&owner);
     // Ignore segments: a promotion creates the first one before the history file, and may have been interrupted in between.
     let newest = wal::histories(pg_wal)?.last().copied().unwrap_or(1);
@@ -126,7 +126,7 @@ pub fn remove_unused(pg_wal: &Path) -> Result<usize, Error> {
 pub(crate) fn unshare_placeholders(pg_wal: &Path) -> Result<(), Error> {
     for timeline in wal::histories(pg_wal)? {
         let path = path_of(pg_wal, timeline);
-        let file = fs::symlink_metadata(&path).map_err(Error::path("look at", &path))?;
+        let file = fs::symlink_metadata(&path).map_err(Error::path("inspect", &path))?;
         if file.nlink() > 1 && is_placeholder(&path)? {
             write_durably(&path, &placeholder(), Some(&Account::owner_of(&file)))?;
         }

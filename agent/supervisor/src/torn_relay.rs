@@ -39,9 +39,9 @@ pub fn truncate(data_dir: &Path) -> Result<u64, Error> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(0),
         Err(error) => return Err(Error::path("open", &path)(error)),
     };
-    let size = file.metadata().map_err(Error::path("look at", &path))?.len();
+    let size = file.metadata().map_err(Error::path("inspect", &path))?.len();
     let Some(end) = torn_at(&file, size).map_err(Error::path("read", &path))? else { return Ok(0) };
-    file.set_len(end).and_then(|()| file.sync_all()).map_err(Error::path("cut", &path))?;
+    file.set_len(end).and_then(|()| file.sync_all()).map_err(Error::path("truncate", &path))?;
     Ok(size - end)
 }
 

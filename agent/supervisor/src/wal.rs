@@ -232,7 +232,7 @@ impl<'p> Segment<'p> {
     /// `None` if the file does not have a valid segment size.
     fn open(path: &'p Path, name: SegmentName, write: bool) -> Result<Option<Self>, Error> {
         let file = open(path, write)?;
-        let meta = file.metadata().map_err(Error::path("look at", path))?;
+        let meta = file.metadata().map_err(Error::path("inspect", path))?;
         let size = meta.len();
         let begin = (u64::from(name.high) << 32) + u64::from(name.low) * size;
         let is_segment = meta.is_file() && size.is_power_of_two() && (1 << 20..=1 << 30).contains(&size);

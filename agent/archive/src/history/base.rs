@@ -194,7 +194,7 @@ impl BackupHistory {
         let target = dest.to_owned();
         blocking(move || {
             let synced = fs::open(&target).and_then(|root| rustix::fs::syncfs(root).map_err(io::Error::from));
-            synced.map_err(Error::local("write to the disk", &target))
+            synced.map_err(Error::local("sync", &target))
         })
         .await?;
         Ok(manifest)

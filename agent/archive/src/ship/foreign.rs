@@ -36,7 +36,7 @@ impl Shipper {
         let reason = match (epochs.values().find(|start| is_foreign(start, primary)), own) {
             (Some(foreign), _) => foreign_epoch(foreign.reign),
             (None, Some(own)) if own.reign < primary.reign && self.continued_elsewhere(own, primary).await? => {
-                format!("epoch {} went on with transactions that this server never had", own.reign.epoch)
+                format!("epoch {} continued with transactions that this server never had", own.reign.epoch)
             }
             (None, _) => return Ok(()),
         };

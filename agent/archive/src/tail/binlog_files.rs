@@ -140,7 +140,7 @@ impl Tail {
 
     fn has_more(&self) -> Result<bool, TailError> {
         let path = self.data.join(&self.file);
-        path.metadata().map(|meta| meta.len() > self.scanner.offset()).map_err(io_error("look at", &path))
+        path.metadata().map(|meta| meta.len() > self.scanner.offset()).map_err(io_error("inspect", &path))
     }
 
     pub(super) fn read(&mut self, durable: &Position, max_len: usize) -> Result<Batch, TailError> {
@@ -161,7 +161,7 @@ impl Tail {
             let file = fs::open(&path).map_err(io_error("read", &path))?;
             if self.engine == EngineKind::Mariadb {
                 // MariaDB reports transactions that a power failure could still undo.
-                file.sync_data().map_err(io_error("write to the disk", &path))?;
+                file.sync_data().map_err(io_error("sync", &path))?;
             }
             if self.pending_header > 0 {
                 let mut header = vec![0; usize::try_from(self.pending_header).unwrap_or(0)];

@@ -92,7 +92,7 @@ impl Tail {
             file.read_exact_at(&mut bytes[start..], offset).map_err(io_error("read", &path))?;
             // The server recycles old segments under new names, so the file may have been reused during the read.
             let (current, opened) =
-                (path.metadata().map_err(io_error("look at", &path))?, file.metadata().map_err(io_error("look at", &path))?);
+                (path.metadata().map_err(io_error("inspect", &path))?, file.metadata().map_err(io_error("inspect", &path))?);
             if current.ino() != opened.ino() {
                 return Err(TailError::Purged(name));
             }

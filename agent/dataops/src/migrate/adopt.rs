@@ -288,7 +288,7 @@ fn write_settings(config: &Config, journal: &Journal) -> anyhow::Result<()> {
     let Some(database) = &config.database else { return Ok(()) };
     journal.client_auth.write(database)?;
     let Some(file) = &database.server_settings_file else { return Ok(()) };
-    let mut text = "# Written by `regent adopt`: what people had set. The same on all members.\n".to_owned();
+    let mut text = "# Written by `regent adopt`: the old server's database parameters. The same on all members.\n".to_owned();
     for (name, value) in &journal.old.settings {
         text += &format!("{name}: {}\n", serde_json::to_string(value)?);
     }

@@ -59,12 +59,12 @@ impl OnlyArgs {
             None => default_name,
             Some((_, Some(names))) if names.len() == 1 => names.concat(),
             Some((name, _)) if !name.is_empty() && !name.contains(['\n', '`', '"']) => name.clone(),
-            Some((name, _)) => bail!("--as: '{name}' is no name"),
+            Some((name, _)) => bail!("--as: '{name}' is not a valid name"),
         };
         // PostgreSQL would truncate it silently.
         let fits =
             if config.engine == EngineKind::Postgres { target_name.len() <= 63 } else { target_name.chars().count() <= 64 };
-        ensure!(fits, "the name '{target_name}' is too long: choose another by --as");
+        ensure!(fits, "the name '{target_name}' is too long: choose another with --as");
         ensure!(
             ![&part.database, &target_name].iter().any(|name| *name == STAGING),
             "Regent needs the name {STAGING} for itself"

@@ -66,7 +66,7 @@ pub(super) fn apply(config: &Config, data: &Path, mappings: &[Mapping]) -> anyho
             })
             .transpose()?;
             let now = new.map_or_else(|| format!("pg_tblspc/{oid} of the data directory"), |new| new.display().to_string());
-            notes.push(format!("the tablespace from {} now lies in {now}", old.display()));
+            notes.push(format!("the tablespace from {} is now in {now}", old.display()));
         }
     }
     Ok(notes)

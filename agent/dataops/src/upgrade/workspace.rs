@@ -321,7 +321,7 @@ fn copy(config: &Config, from: &[&Path], to: &Path) -> anyhow::Result<()> {
         .args(from)
         .arg(to)
         .output()
-        .context("run cp")?;
+        .context("cannot run cp")?;
     ensure!(output.status.success(), "cannot copy to {}: {}", to.display(), String::from_utf8_lossy(&output.stderr).trim());
     Ok(())
 }

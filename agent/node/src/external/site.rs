@@ -109,7 +109,7 @@ impl Site {
         let tls = config.ca_file.as_ref().map(|file| {
             let mut roots = RootCertStore::empty();
             let certificates: Result<Vec<_>, _> = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
-            for certificate in certificates.with_context(|| format!("read {}", file.display()))? {
+            for certificate in certificates.with_context(|| format!("cannot read {}", file.display()))? {
                 roots.add(certificate).with_context(|| format!("trust {}", file.display()))?;
             }
             let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -329,7 +329,7 @@ impl Site {
     }
 
     async fn get<T: DeserializeOwned>(&self, api: &str, path: &str) -> anyhow::Result<T> {
-        self.read_status(api, path).await?.json().context("the answer is not understood")
+        self.read_status(api, path).await?.json().context("cannot parse the reply")
     }
 
     /// The token only adds the messages, so an unreadable file must not make the other site look unreachable.
@@ -341,7 +341,7 @@ impl Site {
     async fn token(&self) -> anyhow::Result<String> {
         #[allow(clippy::disallowed_methods, reason = "the administrator controls the token file")]
         let tokens = tokio::fs::read_to_string(&self.token_file).await;
-        let tokens = tokens.with_context(|| format!("read {}", self.token_file.display()))?;
+        let tokens = tokens.with_context(|| format!("cannot read {}", self.token_file.display()))?;
         Ok(tokens.lines().next().unwrap_or_default().trim().to_owned())
     }
 

@@ -27,7 +27,7 @@ pub(super) fn set_undumpable() {
 /// Runs this binary with the same arguments plus `child_flag`, until the child exits by itself or SIGTERM arrives.
 pub fn supervise_agent(child_flag: &str) -> anyhow::Result<ExitCode> {
     set_undumpable();
-    let binary = std::env::current_exe().context("find this program")?;
+    let binary = std::env::current_exe().context("cannot find this binary")?;
     let start = || Command::new(&binary).args(std::env::args_os().skip(1)).arg(child_flag).spawn();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(run(start, MIN_UPTIME)).map(ExitCode::from)
@@ -39,7 +39,7 @@ pub fn supervise_agent(child_flag: &str) -> anyhow::Result<ExitCode> {
 /// # Errors
 /// No agent runs here, or it belongs to another user.
 pub fn restart() -> anyhow::Result<()> {
-    let processes = fs::read_dir("/proc").context("look for the agent")?.flatten();
+    let processes = fs::read_dir("/proc").context("cannot list processes")?.flatten();
     let mut pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     // With a shared process namespace, the init process is not PID 1.
     let init = pids.find(|pid| fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| is_init(&line)));
@@ -61,7 +61,7 @@ async fn run(start: impl Fn() -> std::io::Result<Child>, min_uptime: Duration) -
     let (mut is_stopping, mut early_deaths) = (false, 0);
     loop {
         let started = Instant::now();
-        let mut child = start().context("start the agent")?;
+        let mut child = start().context("cannot start the agent")?;
         let status = loop {
             if let Some(status) = child.try_wait().context("wait for the agent")? {
                 break status;

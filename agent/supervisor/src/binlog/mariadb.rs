@@ -55,7 +55,7 @@ pub fn truncate_prepared(data_dir: &Path, replaced: &FormerPrimary) -> Result<Op
 /// position. If the server then dies before opening another binlog, this one must not be truncated.
 pub fn record_start(data_dir: &Path) -> Result<(), Error> {
     let Some(name) = newest_binlog(data_dir)? else { return Ok(()) };
-    let meta = fs::metadata(data_dir).map_err(Error::path("look at", data_dir))?;
+    let meta = fs::metadata(data_dir).map_err(Error::path("inspect", data_dir))?;
     write_durably(&data_dir.join(START_MARKER), &name, Some(&Account::owner_of(&meta)))
 }
 

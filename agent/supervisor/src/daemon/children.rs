@@ -145,7 +145,8 @@ impl Daemon {
 
     /// Spawns a child. Only the main thread may call this, because the parent-death signal is tied to the spawning thread.
     pub(super) fn launch(&self, spec: &Spec, env: &[(String, String)]) -> Result<Spawned, Error> {
-        let text = serde_json::to_string(spec).map_err(|error| Error::Refused(format!("describe the program: {error}")))?;
+        let text =
+            serde_json::to_string(spec).map_err(|error| Error::Refused(format!("cannot serialize the program: {error}")))?;
         let (output, writer) = std::io::pipe().map_err(Error::system("create a pipe"))?;
         rustix::io::ioctl_fionbio(&output, true).map_err(Error::system("make a pipe non-blocking"))?;
         let copy = writer.try_clone().map_err(Error::system("copy a descriptor"))?;

@@ -18,7 +18,7 @@ pub(crate) fn restrict_mode(options: &Options) -> Result<(), Error> {
     if !exists(data)? {
         return Ok(());
     }
-    let mode = fs::metadata(data).map_err(Error::path("look at", data))?.permissions().mode();
+    let mode = fs::metadata(data).map_err(Error::path("inspect", data))?.permissions().mode();
     if mode & TOO_OPEN == 0 {
         return Ok(());
     }

@@ -28,7 +28,7 @@ use crate::protocol::{ExternalDir, RpcReply};
 pub(crate) fn prepare_new(options: &Options, account: Option<&Account>) -> Result<RpcReply, Error> {
     remove_new(options)?;
     let new = options.sibling(NEW);
-    fs::create_dir_with_mode(&new, 0o700).map_err(Error::path("make", &new))?;
+    fs::create_dir_with_mode(&new, 0o700).map_err(Error::path("create", &new))?;
     set_owner(&new, account)?;
     sync_dir(options.parent())?;
     Ok(RpcReply::Ok)

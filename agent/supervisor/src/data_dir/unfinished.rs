@@ -22,13 +22,13 @@ pub(crate) fn begin_init(options: &Options, account: Option<&Account>) -> Result
         // Keep the directory itself, because it may be a mount point.
         for entry in fs::read_dir(data).map_err(Error::path("read", data))? {
             let path = entry.map_err(Error::path("read", data))?.path();
-            match fs::symlink_metadata(&path).map_err(Error::path("look at", &path))?.is_dir() {
+            match fs::symlink_metadata(&path).map_err(Error::path("inspect", &path))?.is_dir() {
                 true => remove_tree(&path)?,
                 false => remove(&path)?,
             }
         }
     } else {
-        fs::create_dir_with_mode(data, 0o700).map_err(Error::path("make", data))?;
+        fs::create_dir_with_mode(data, 0o700).map_err(Error::path("create", data))?;
         set_owner(data, account)?;
     }
     sync_dir(data)?;

@@ -31,7 +31,9 @@ pub const ORIGINAL_LOCATIONS: &str = "regent_tablespaces.json";
 pub fn original_locations(data: &Path) -> Result<BTreeMap<u32, PathBuf>, Error> {
     let file = data.join(ORIGINAL_LOCATIONS);
     match fs::read(&file) {
-        Ok(text) => serde_json::from_slice(&text).map_err(|error| Error::Refused(format!("read {}: {error}", file.display()))),
+        Ok(text) => {
+            serde_json::from_slice(&text).map_err(|error| Error::Refused(format!("cannot read {}: {error}", file.display())))
+        }
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeMap::new()),
         Err(error) => Err(Error::path("read", &file)(error)),
     }
@@ -89,7 +91,7 @@ pub(super) fn move_to_old(dir: &Path, name: &str, owner: &Account) -> Result<(),
     let (from, old) = (dir.join(name), dir.join(OLD));
     create_dir(&old, owner)?;
     remove_any(&old.join(name))?;
-    fs::rename(&from, old.join(name)).map_err(Error::path("put aside", &from))?;
+    fs::rename(&from, old.join(name)).map_err(Error::path("move", &from))?;
     sync_dir(&old)
 }
 

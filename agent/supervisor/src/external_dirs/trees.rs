@@ -12,7 +12,7 @@ use crate::files::{no_follow, remove, sync_dir};
 
 /// Uses hard links within one volume. Refuses anything other than regular files and directories.
 pub(super) fn copy(from: &Path, to: &Path, owner: &Account) -> Result<(), Error> {
-    let meta = fs::symlink_metadata(from).map_err(Error::path("look at", from))?;
+    let meta = fs::symlink_metadata(from).map_err(Error::path("inspect", from))?;
     if meta.is_dir() {
         create_dir(to, owner)?;
         for entry in fs::read_dir(from).map_err(Error::path("read", from))? {
@@ -37,7 +37,7 @@ pub(super) fn copy(from: &Path, to: &Path, owner: &Account) -> Result<(), Error>
 }
 
 pub(super) fn create_dir(path: &Path, owner: &Account) -> Result<(), Error> {
-    fs::create_dir_all_with_mode(path, 0o750).map_err(Error::path("make", path))?;
+    fs::create_dir_all_with_mode(path, 0o750).map_err(Error::path("create", path))?;
     fs::lchown(path, Some(owner.uid), Some(owner.gid)).map_err(Error::path("change the owner of", path))
 }
 

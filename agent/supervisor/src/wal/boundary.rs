@@ -108,7 +108,7 @@ fn start_next_segment(pg_wal: &Path, last: SegmentName, header: &[u8]) -> Result
     if !path.exists() {
         let created = create_segment(&temporary, &previous).and_then(|()| link_if_absent(&temporary, &path));
         let _best_effort = fs::remove_file(&temporary);
-        created.map_err(Error::path("make", &path))?;
+        created.map_err(Error::path("create", &path))?;
     }
     let Some(next) = Segment::open(&path, name, true)?.filter(|next| next.size == previous.size) else { return Ok(false) };
     next.file.write_all_at(header, 0).map_err(Error::path("write", &path))?;

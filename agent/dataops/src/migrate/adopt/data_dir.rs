@@ -173,7 +173,8 @@ pub(super) fn move_contents(from: &Path, to: &Path) -> anyhow::Result<()> {
             // A user who cannot chown it already owns it.
             let _unprivileged = fs::chown(dir, Some(meta.uid()), Some(meta.gid()));
         }
-        fs::set_permissions(to, fs::Permissions::from_mode(0o700)).with_context(|| format!("cannot close {}", to.display()))?;
+        fs::set_permissions(to, fs::Permissions::from_mode(0o700))
+            .with_context(|| format!("cannot set the mode of {}", to.display()))?;
     }
     for entry in fs::read_dir(from).with_context(|| format!("cannot read {}", from.display()))? {
         let entry = entry?;

@@ -25,8 +25,8 @@ use super::{AdoptArgs, data_dir, in_runtime, inspect, mounted_config, old_server
 
 /// Keeps the old data directory non-empty. A container image would initialize a new database in an empty one.
 const NOTICE_FILE: &str = "adopted-by-regent.txt";
-const NOTICE_TEXT: &str = "Regent has adopted the database that was here: it is in the folder regent/data of this volume.\n\
-    To bring it back, set the annotation regent.dev/existing-data: return on the StatefulSet's pod template.\n";
+const NOTICE_TEXT: &str = "Regent has adopted the database that was here: it is in the directory regent/data of this volume.\n\
+    To roll back, set the annotation regent.dev/existing-data: return on the StatefulSet's pod template.\n";
 
 pub(super) fn run(args: &AdoptArgs) -> anyhow::Result<()> {
     let _control = logs::start(LogFormat::Text);

@@ -28,7 +28,7 @@ const USE_SECRET_HINT: &str =
     "put your rules into a Secret under the key pg_hba.conf, and name it in the annotation regent.dev/client-rules-secret";
 /// Distributions give `postgres` no password, so it needs its `peer` rule.
 const DEFAULT_RULES: &str = "host all all all md5\nlocal all postgres peer\nlocal all all md5";
-const HEADER: &str = "# Written by `regent adopt`: the old server's rules for clients. The same on all members.\n";
+const HEADER: &str = "# Written by `regent adopt`: the old server's client authentication rules. The same on all members.\n";
 
 /// Converts `old`, which is set if the old server's rules go beyond plain password authentication.
 pub(super) fn import(
