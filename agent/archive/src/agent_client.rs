@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use regent_client::{Connection, Request};
 use regent_core::backup::BackupStatus;
 use regent_core::settings::Settings;
 use regent_core::view::{ClusterView, SiteView};
@@ -14,8 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug)]
 pub struct Agent {
-    client: reqwest::Client,
-    url: String,
+    address: String,
 }
 
 impl Agent {
@@ -26,16 +26,12 @@ impl Agent {
             IpAddr::V6(host) if host.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
             host => host,
         };
-        // Plain HTTP to localhost, so no CA is trusted.
-        let no_roots = crate::repository::tls_config(rustls::RootCertStore::empty())?;
-        let client = reqwest::Client::builder().no_proxy().timeout(TIMEOUT).tls_backend_preconfigured(no_roots).build();
-        let client = client.map_err(|error| Error::Invalid(format!("cannot create an HTTP client: {error}")))?;
-        Ok(Self { client, url: format!("http://{}", SocketAddr::new(host, port)) })
+        Self::at(&SocketAddr::new(host, port).to_string())
     }
 
     /// For another member's agent, at its advertised API address.
     pub fn at(address: &str) -> Result<Self, Error> {
-        Ok(Self { url: format!("http://{address}"), ..Self::new(Ipv4Addr::LOCALHOST.into(), 0)? })
+        Ok(Self { address: address.to_owned() })
     }
 
     pub async fn cluster(&self) -> Result<ClusterView, Error> {
@@ -62,11 +58,36 @@ impl Agent {
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
-        let unreachable =
-            |error: String| Error::Away { store: self.url.clone(), why: format!("the agent does not answer: {error}") };
-        let reply =
-            self.client.get(format!("{}{path}", self.url)).send().await.map_err(|error| unreachable(error.to_string()))?;
-        let body = reply.bytes().await.map_err(|error| unreachable(error.to_string()))?;
-        serde_json::from_slice(&body).map_err(|error| unreachable(error.to_string()))
+        let failed = |why: String| Error::Away { store: format!("http://{}", self.address), why };
+        let exchange = async {
+            let connection = Connection::open(&self.address, None).await.map_err(|error| error.to_string())?;
+            connection.send(&self.address, Request::get(path)).await.map_err(|error| error.to_string())
+        };
+        let reply = tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err("timed out".to_owned()));
+        let reply = reply.map_err(|error| failed(format!("the agent does not answer: {error}")))?;
+        if !reply.status.is_success() {
+            return Err(failed(format!("the agent answered GET {path} with {}", reply.status)));
+        }
+        reply.json().map_err(|error| failed(format!("cannot parse the agent's reply to GET {path}: {error}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn error_status_is_reported() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let agent = Agent::at(&listener.local_addr().unwrap().to_string()).unwrap();
+        tokio::spawn(async move {
+            let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+            while lines.next_line().await.unwrap().is_some_and(|line| !line.is_empty()) {}
+            lines.get_mut().write_all(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+        });
+        let error = agent.backups().await.unwrap_err().to_string();
+        assert!(error.ends_with("GET /backups with 404 Not Found"), "{error}");
     }
 }

@@ -40,7 +40,6 @@ use crate::seal::Key;
 use counters::{Counters, Kind};
 
 pub use http::system_trust;
-pub(crate) use http::tls_config;
 pub(crate) use options::read_secret;
 
 /// For one request to a directory: objects have 16 MiB at most.

@@ -68,11 +68,7 @@ pub fn system_trust(ca_file: Option<&Path>) -> Result<ClientConfig, Error> {
         // Small images have no bundle.
         roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
     }
-    tls_config(roots)
-}
-
-/// Always uses the ring provider, whatever the process default is.
-pub(crate) fn tls_config(roots: RootCertStore) -> Result<ClientConfig, Error> {
+    // Always uses the ring provider, whatever the process default is.
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let versions = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let tls_config = versions.map_err(|error| Error::Invalid(format!("TLS: {error}")))?;
