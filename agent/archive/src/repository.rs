@@ -189,7 +189,7 @@ impl Repository {
     /// False if only the public key is configured, which encrypts backups but cannot read them.
     #[must_use]
     pub fn can_restore(&self) -> bool {
-        self.key().is_none_or(Key::has_secret)
+        self.key().is_none_or(Key::can_decrypt)
     }
 
     pub(crate) fn key(&self) -> Option<&Key> {

@@ -47,10 +47,6 @@ impl Key {
         Ok(key)
     }
 
-    pub(crate) fn has_secret(&self) -> bool {
-        !self.identities.is_empty()
-    }
-
     /// Also accepts the deprecated X25519 keys, which most users have and most distributions' `age-keygen` generates.
     #[allow(deprecated)]
     fn add_line(&mut self, line: &str) -> Option<()> {

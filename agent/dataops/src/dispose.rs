@@ -10,6 +10,7 @@ use regent_archive::{BackupHistory, Disposable, DisposalLog, Error, Repository, 
 use regent_core::Reason;
 use regent_journal::disposal::{Disposal, parse_deadline};
 use regent_journal::{Entry, Event};
+use regent_node::clock::unix_ms;
 
 const DAY_MS: u64 = 86_400_000;
 /// A daily run reaches the last backup within this time after its deadline. A larger delay suggests a clock jump.
@@ -156,19 +157,19 @@ impl DisposalRun<'_> {
             dumps: plan.dumps.iter().map(ToString::to_string).collect(),
             log_objects: plan.log_objects,
             bytes: plan.bytes,
-            overdue_ms: plan.log_since.map(ms).filter(|since_ms| since_ms + DAY_MS < ms(cutoff)),
+            overdue_ms: plan.log_since.map(unix_ms).filter(|since_ms| since_ms + DAY_MS < unix_ms(cutoff)),
             finished: false,
         };
         let is_notable = !plan.is_empty() || disposal.overdue_ms.is_some();
         if is_notable && !self.dry_run {
             if !plan.is_empty() {
-                self.record(&log, ms(now), &disposal).await?;
+                self.record(&log, unix_ms(now), &disposal).await?;
                 backups.dispose(plan).await?;
             }
             disposal.finished = true;
             // An overdue log alone is recorded once a day.
-            if !plan.is_empty() || log.list(ms(now).saturating_sub(DAY_MS) * 1000).await?.is_empty() {
-                self.record(&log, ms(now), &disposal).await?;
+            if !plan.is_empty() || log.list(unix_ms(now).saturating_sub(DAY_MS) * 1000).await?.is_empty() {
+                self.record(&log, unix_ms(now), &disposal).await?;
             }
         }
         Ok(is_notable.then_some(disposal))
@@ -179,10 +180,6 @@ impl DisposalRun<'_> {
         let event = Event::Disposal(disposal.clone());
         log.put(seq, &Entry { member: self.author.to_owned(), seq, at_ms, summary: event.summary(), event }).await
     }
-}
-
-fn ms(at: Timestamp) -> u64 {
-    at.as_millisecond().try_into().unwrap_or(0)
 }
 
 /// The backup histories of one cluster, out of all with its name.

@@ -267,7 +267,7 @@ impl TargetArgs {
 }
 
 // A major upgrade retains the previous data in the same way.
-pub(crate) use rollback::{RollbackData, check_all_stopped, check_stopped};
+pub(crate) use rollback::{BEFORE_SUFFIX, RollbackData, check_all_stopped, check_stopped};
 
 /// `--follow`: sets this member's data aside, so that it clones the new database.
 ///

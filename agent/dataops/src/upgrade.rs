@@ -27,7 +27,7 @@ use regent_sys::fs;
 use workspace::Workspace;
 
 use crate::postgres_binaries::BinaryDirs;
-use crate::restore::{RollbackData, check_all_stopped, check_stopped};
+use crate::restore::{BEFORE_SUFFIX, RollbackData, check_all_stopped, check_stopped};
 
 // Arguments of `regent upgrade`.
 #[derive(clap::Args)]
@@ -142,7 +142,7 @@ async fn upgrade(config: &Config, me: MemberId, binaries: &BinaryDirs) -> anyhow
     println!(
         "Upgraded in {:.1} s. The old data are kept in {}.",
         started.elapsed().as_secs_f64(),
-        with_suffix(work.data(), ".before").display()
+        with_suffix(work.data(), BEFORE_SUFFIX).display()
     );
     println!("1. On all members, in the configuration file: supervisor.command: [{}]", binaries.new.join("postgres").display());
     println!(

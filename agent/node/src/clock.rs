@@ -12,7 +12,12 @@ pub fn now() -> Clocks {
 
 /// Unix time in milliseconds. For reporting only.
 pub fn wall_ms() -> u64 {
-    u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0)
+    unix_ms(jiff::Timestamp::now())
+}
+
+/// Zero for a time before 1970.
+pub fn unix_ms(at: jiff::Timestamp) -> u64 {
+    u64::try_from(at.as_millisecond()).unwrap_or(0)
 }
 
 pub fn from_unix_ms(ms: u64) -> Option<jiff::Timestamp> {

@@ -6,10 +6,10 @@ use std::process::{Child, Command};
 
 use jiff::Timestamp;
 use regent_core::backup::{BackupStatus, Drill};
+use regent_node::clock::unix_ms;
 use regent_node::config::{Backup, Method};
 
 use super::drill_schedule::DrillSchedule;
-use super::inventory::ms;
 use super::terminate;
 use crate::backup::report;
 
@@ -74,6 +74,6 @@ impl Drills {
         let started = self.running.take().filter(|running| !running.is_cancelled)?.started;
         self.ended = Some(Timestamp::now());
         let error = || report::take_failure(&self.exchange).unwrap_or_else(|| format!("the drill's process ended with {status}"));
-        (!status.success()).then(|| Drill { at_ms: ms(started), error: error(), ..Drill::default() })
+        (!status.success()).then(|| Drill { at_ms: unix_ms(started), error: error(), ..Drill::default() })
     }
 }

@@ -5,6 +5,7 @@ use regent_archive::catalogue::BaseBackup;
 use regent_archive::{Damage, Failure, Overview, Scrub, Task};
 use regent_core::Reason;
 use regent_core::backup::BaseStatus;
+use regent_node::clock::unix_ms;
 
 use super::backup_schedule::last_taken;
 use super::drill_schedule::DrillSchedule;
@@ -78,10 +79,10 @@ impl Inventory {
         self.add_objects(history, scope, now);
         let own = &history.backups;
         let usable: Vec<BaseBackup> = own.bases.iter().filter(|base| !own.unusable.contains_key(&base.id)).cloned().collect();
-        self.windows = without_pending_gaps(spans(own), own.log_end.map(ms));
-        self.gaps = gaps(&self.windows, ms(scope.backup.keep.window_start(now)));
+        self.windows = without_pending_gaps(spans(own), own.log_end.map(unix_ms));
+        self.gaps = gaps(&self.windows, unix_ms(scope.backup.keep.window_start(now)));
         self.is_continuous = current.refusal.is_none() && own.window.last().is_some_and(|newest| Some(newest.to) >= own.log_end);
-        self.scrub_ms = history.scrub.at.map(ms);
+        self.scrub_ms = history.scrub.at.map(unix_ms);
         self.problems.extend(problems::fork(&scope.history_id, current.forks).into_iter().chain(problems::damage(&self.damage)));
         match &current.refusal {
             Some(refusal) if !Reason::NoBaseBackup.is_in(refusal) => self.problems.push(refusal.clone()),
@@ -125,12 +126,12 @@ impl Inventory {
     fn check_failures(&mut self, failures: &[Failure], scope: &Scope, now: Timestamp) {
         for failure in failures {
             let succeeded_ms = match (failure.task, Timing::of(failure.task, &scope.backup)) {
-                (Task::Backup, _) => last_taken(&self.bases, now).map(ms),
-                (_, Timing::Dump(_)) => last_taken(&self.dumps, now).map(ms),
+                (Task::Backup, _) => last_taken(&self.bases, now).map(unix_ms),
+                (_, Timing::Dump(_)) => last_taken(&self.dumps, now).map(unix_ms),
                 (_, Timing::Scrub(_)) => self.scrub_ms,
                 (_, Timing::Off) => continue,
             };
-            if Some(ms(failure.at)) > succeeded_ms {
+            if Some(unix_ms(failure.at)) > succeeded_ms {
                 self.problems.push(problems::failure(failure));
                 self.wants_base |= failure.task == Task::Backup;
             }
@@ -146,7 +147,7 @@ impl Inventory {
         let first = times.last().map_or(now, |first| scope.backup.keep.window_start(now).max(*first));
         (self.planned, self.completed) = schedule.adherence(first, now, &times);
         let due = last_taken(&self.bases, now).and_then(|last| schedule.overdue_at(last));
-        self.base_due_ms = due.map(ms);
+        self.base_due_ms = due.map(unix_ms);
         self.problems.extend(problems::overdue("base backup", due, now));
         if let Timing::Dump(schedule) = Timing::of(Task::Dump, &scope.backup) {
             let due = last_taken(&self.dumps, now).and_then(|last| schedule.overdue_at(last));
@@ -158,7 +159,7 @@ impl Inventory {
         let oldest = bases.iter().rev().take_while(|base| base.verified.is_none()).last();
         let Some((BaseBackup { id, manifest, .. }, oldest)) = bases.last().zip(oldest) else { return };
         if !manifest.streamed {
-            self.verification_due_ms = manifest.at.checked_add(VERIFIED_WITHIN).ok().map(ms);
+            self.verification_due_ms = manifest.at.checked_add(VERIFIED_WITHIN).ok().map(unix_ms);
             let remedy = format!("see the log of `regent archive` on {}", manifest.member);
             self.unverified = format!("the newest backup ({id}) was stored, but could not be verified: {remedy}");
             return;
@@ -168,7 +169,7 @@ impl Inventory {
             Some(DrillSchedule::At(schedule)) => schedule.overdue_at(oldest.manifest.at),
             _ => oldest.manifest.at.checked_add(SignedDuration::from_hours(24)).ok(),
         };
-        self.verification_due_ms = due.map(ms);
+        self.verification_due_ms = due.map(unix_ms);
         if due.is_some_and(|due| due < now) {
             self.unverified =
                 format!("no backup since {} is verified: enable restore drills, or run `regent verify-backup`", oldest.id);
@@ -194,7 +195,7 @@ fn gaps(spans: &[(u64, u64)], begin: u64) -> u32 {
 }
 
 fn spans(overview: &Overview) -> Vec<(u64, u64)> {
-    overview.window.iter().map(|span| (ms(span.from), ms(span.to))).collect()
+    overview.window.iter().map(|span| (unix_ms(span.from), unix_ms(span.to))).collect()
 }
 
 /// Sorts spans, oldest first, and merges those that overlap.
@@ -209,10 +210,6 @@ pub(super) fn merge_spans(spans: impl Iterator<Item = (u64, u64)>) -> Vec<(u64, 
         }
     }
     merged
-}
-
-pub(super) fn ms(at: Timestamp) -> u64 {
-    u64::try_from(at.as_millisecond()).unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -7,12 +7,13 @@ use jiff::Timestamp;
 use regent_archive::{Repository, Shipped};
 use regent_core::Reason;
 use regent_core::backup::{BackupStatus, Requests};
+use regent_node::clock::unix_ms;
 use regent_node::disk_reserve;
 use regent_node::state::backup_status;
 use regent_node::state::backup_status::FILE;
 use tokio::time::Instant;
 
-use super::inventory::{merge_spans, ms};
+use super::inventory::merge_spans;
 use super::retention::RetentionReport;
 use crate::restore;
 
@@ -70,7 +71,7 @@ pub(super) async fn record_failure(directory: &Path, reason: &str) {
     // Report as a primary would: metrics and alerts must show it, and this member may be promoted.
     let last = backup_status::read(directory).unwrap_or_default();
     let (stored, stored_ms, log_free) = (last.stored, last.stored_ms, last.log_room);
-    let (problem, at_ms) = (reason.to_owned(), ms(Timestamp::now()));
+    let (problem, at_ms) = (reason.to_owned(), unix_ms(Timestamp::now()));
     let (kept, member, history) = (last.kept, last.member, last.history);
     let report = BackupStatus {
         archives: true,
@@ -97,7 +98,7 @@ async fn write(file: &Path, report: &BackupStatus) {
 }
 
 fn has_base_since(status: &BackupStatus, since: Timestamp) -> bool {
-    status.newest().is_some_and(|base| base.at_ms >= ms(since))
+    status.newest().is_some_and(|base| base.at_ms >= unix_ms(since))
 }
 
 impl StatusWriter {
@@ -167,7 +168,7 @@ impl StatusWriter {
     }
 
     pub(super) fn record_upload(&mut self, shipped: &Shipped) {
-        (self.report.stored, self.report.stored_ms) = (Some(shipped.reaches.clone()), Some(ms(shipped.complete)));
+        (self.report.stored, self.report.stored_ms) = (Some(shipped.reaches.clone()), Some(unix_ms(shipped.complete)));
         self.report.stored_bytes += shipped.stored;
         (self.archived, self.archived_at) = (Some(shipped.complete), Some(Timestamp::now()));
         if shipped.gap {
@@ -235,12 +236,12 @@ impl StatusWriter {
         // An unscanned repository must not be reported as empty, but an unreadable one must raise alerts.
         let is_known = self.archived.is_some() && (self.state.scanned_at.is_some() || !self.state.problem.is_empty());
         self.report.archives = is_known || (self.is_primary && !self.log_error.is_empty());
-        let archived = self.archived.filter(|_| self.state.is_continuous).map(ms);
+        let archived = self.archived.filter(|_| self.state.is_continuous).map(unix_ms);
         if let (Some(archived), Some((_, last))) = (archived, self.state.windows.last_mut()) {
             *last = archived.max(*last);
         }
         // After the clock is set back, a future timestamp would suppress alerts until then.
-        let latest = self.archived_at.map_or(u64::MAX, ms);
+        let latest = self.archived_at.map_or(u64::MAX, unix_ms);
         self.report.restorable_ms = self.state.windows.last().map(|(_, last)| latest.min(*last));
         self.report.window = merge_spans(self.state.older_windows.iter().chain(&self.state.windows).copied());
     }
@@ -292,7 +293,7 @@ impl StatusWriter {
 
     pub(super) async fn write(&mut self) {
         self.report.requests = self.repository.requests().plus(self.child_requests);
-        self.report.at_ms = ms(Timestamp::now());
+        self.report.at_ms = unix_ms(Timestamp::now());
         (self.report.member, self.report.history, self.report.interval_s) =
             (self.member.clone(), self.history.clone(), self.interval_s);
         self.report.world_readable = self.world_readable;
@@ -330,7 +331,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let (mut status, started) = (status(dir.path()), Timestamp::now());
         status.backup_ended(started, Some("no room".to_owned()));
-        let reported = [ms(started) - 1, ms(started) + 1].map(|at_ms| {
+        let reported = [unix_ms(started) - 1, unix_ms(started) + 1].map(|at_ms| {
             status.report.bases.push(BaseStatus { at_ms, ..BaseStatus::default() });
             status.set_log_error(None);
             status.report.trouble.clone()

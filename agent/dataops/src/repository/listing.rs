@@ -3,13 +3,13 @@
 use regent_archive::Overview;
 use regent_archive::catalogue::BaseBackup;
 use regent_core::backup::BaseStatus;
-use regent_node::clock::from_unix_ms;
+use regent_node::clock::{from_unix_ms, unix_ms};
 
 /// The base backups or dumps of one history. Damaged ones are shown as unverified.
 pub(crate) fn backup_statuses(overview: &Overview, history_id: &str) -> Vec<BaseStatus> {
     let status = |base: &BaseBackup| BaseStatus {
         id: base.id.to_string(),
-        at_ms: base.manifest.at.as_millisecond().try_into().unwrap_or(0),
+        at_ms: unix_ms(base.manifest.at),
         member: base.manifest.member.clone(),
         bytes: base.manifest.bytes,
         stored: base.manifest.stored,

@@ -30,7 +30,7 @@ use super::TargetArgs;
 use super::history::cluster_id;
 
 /// Appended to the retained data directory and agent directory.
-pub(super) const BEFORE_SUFFIX: &str = ".before";
+pub(crate) const BEFORE_SUFFIX: &str = ".before";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A member's data directory and agent directory, which are retained and rolled back together.
