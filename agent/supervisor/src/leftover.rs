@@ -75,10 +75,16 @@ fn is_server(pid: Pid, options: &Options) -> bool {
         return true;
     }
     let command = fs::read(proc_fs::path(pid, "cmdline")).unwrap_or_default();
-    command
-        .split(|byte| *byte == 0)
-        .take(2)
-        .any(|argument| is_known(argument.rsplit(|byte| *byte == b'/').next().unwrap_or_default()))
+    program_names(&command).any(is_known)
+}
+
+/// The file names of the program in a `cmdline`, and of the script that it may interpret.
+fn program_names(command: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut arguments = command.split(|byte| *byte == 0);
+    let program = arguments.next();
+    // The kernel passes a script as a path. A bare word or a URL names a user or a database, as in `psql postgres`.
+    let script = arguments.next().filter(|word| word.contains(&b'/') && !word.windows(3).any(|part| part == b"://"));
+    program.into_iter().chain(script).filter_map(|path| path.rsplit(|byte| *byte == b'/').next())
 }
 
 /// Repeats `check` after opening the pidfd, because the pid may have been reused.
@@ -98,5 +104,17 @@ fn kill_and_wait(pid: Pid, deadline: Instant, check: impl Fn(Pid) -> bool) -> Re
     match poll(&mut [PollFd::new(&pidfd, PollFlags::IN)], Some(&left)) {
         Ok(1..) => Ok(()),
         _ => Err(Error::Refused(format!("process {} runs on the data directory and does not die", pid.as_raw_nonzero()))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn user_or_database_named_postgres_is_not_taken_for_the_server() {
+        let is_postgres = |command: &str| program_names(command.replace(' ', "\0").as_bytes()).any(|name| name == b"postgres");
+        assert_eq!(["postgres -D .", "/usr/bin/postgres", "/bin/sh bin/postgres"].map(is_postgres), [true; 3]);
+        assert_eq!(["psql postgres", "su postgres", "psql postgresql:///postgres"].map(is_postgres), [false; 3]);
     }
 }
