@@ -45,10 +45,11 @@ fn added(before: &str, now: &str) -> Vec<String> {
     options(now).difference(&options(before)).map(|option| redact(option)).collect()
 }
 
-/// Hides passwords from readers of Kubernetes Events.
+/// Hides credentials from readers of Kubernetes Events.
 fn redact(option: &str) -> String {
+    const SENSITIVE: [&str; 6] = ["pass", "pwd", "auth", "token", "secret", "key"];
     match option.split_once('=') {
-        Some((name, _)) if name.contains("password") || name.contains("auth") => format!("{name}=…"),
+        Some((name, _)) if SENSITIVE.iter().any(|word| name.to_ascii_lowercase().contains(word)) => format!("{name}=…"),
         _ => option.to_owned(),
     }
 }
@@ -63,5 +64,12 @@ mod tests {
         assert_eq!(added(before, before), Vec::<String>::new());
         assert_eq!(added(before, "--max_connections=99 --init-connect=SET a = 1"), ["max_connections=99"]);
         assert_eq!(added("", "--report-password=x"), ["report-password=…"]);
+    }
+
+    #[test]
+    fn tokens_secrets_and_keys_are_redacted() {
+        for name in ["vault-token", "client_secret", "s3-access-key", "ldap_bind_root_pwd", "Report-Password"] {
+            assert_eq!(redact(&format!("{name}=x")), format!("{name}=…"));
+        }
     }
 }
