@@ -119,13 +119,19 @@ fn format_duration(time: Duration) -> String {
 pub(super) fn print_next_steps(source: &ConfigSource, config: &Config, journal: &Journal, elapsed: Duration) {
     println!("\nAdopted in {}: the data are in {}.", format_duration(elapsed), journal.to.display());
     println!("1. Start this member: `systemctl enable --now regent-supervisor regent-agent`, or `regent run {source}`");
-    if let Some(settings) = config.database.as_ref().and_then(|database| database.server_settings_file.as_ref()) {
-        let rules = config.database.iter().flat_map(|database| journal.client_auth.files(database)).map(|(file, _)| file);
-        let files: Vec<String> = [settings.as_path()].into_iter().chain(rules).map(|file| file.display().to_string()).collect();
-        println!("2. Copy {} to the same path on the other members.", files.join(", "));
-    }
-    println!("3. Start the other members with empty data directories: they clone the data.");
+    let settings = config.database.as_ref().and_then(|database| database.server_settings_file.as_deref());
+    let rules = config.database.iter().flat_map(|database| journal.client_auth.files(database)).map(|(file, _)| file);
+    println!("{}", steps_for_other_members(settings, rules));
     println!("To roll back, unless another member has been primary: regent adopt --undo {source}");
+}
+
+fn steps_for_other_members<'a>(settings: Option<&'a Path>, rules: impl IntoIterator<Item = &'a Path>) -> String {
+    let files: Vec<String> = settings.into_iter().chain(rules).map(|file| file.display().to_string()).collect();
+    let start = "Start the other members with empty data directories: they clone the data.";
+    match files.is_empty() {
+        true => format!("2. {start}"),
+        false => format!("2. Copy {} to the same path on the other members.\n3. {start}", files.join(", ")),
+    }
 }
 
 #[cfg(test)]
@@ -136,5 +142,11 @@ mod tests {
     fn durations_are_rounded_to_readable_units() {
         let text = |seconds| format_duration(Duration::from_secs(seconds));
         assert_eq!([text(0), text(119), text(121), text(7201)], ["1 s", "119 s", "3 min", "3 h"]);
+    }
+
+    #[test]
+    fn no_step_is_skipped_without_a_settings_file() {
+        assert!(steps_for_other_members(None, [Path::new("/rules")]).starts_with("2. Copy /rules to"));
+        assert!(steps_for_other_members(None, []).starts_with("2. Start"));
     }
 }
