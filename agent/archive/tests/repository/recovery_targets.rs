@@ -257,23 +257,30 @@ proptest! {
         let model = Model::run(&steps);
         let catalogue = model.catalogue();
         let names: Vec<BaseId> = model.bases.iter().map(|base| base.id.clone()).collect();
-        // One second of the model is a quarter of a day.
         let policy = RetentionPolicy { days, weeks: 0, months: 0 };
-        let expired = policy.expired(&catalogue, &names, at(model.now));
-        prop_assert!(model.bases.is_empty() || expired.bases.len() < model.bases.len(), "the last good base is gone");
-        let bases = model.bases.iter().filter(|base| !expired.bases.contains(&base.id)).cloned().collect();
-        let mut pieces = model.pieces.clone();
-        if let Some((from, number)) = expired.log_before {
-            pieces.retain(|epoch, _| *epoch >= from);
-            if let Some(of_epoch) = pieces.get_mut(&from) {
-                of_epoch.retain(|piece| piece.number >= number);
+        // A backup whose divergence is still undetectable claims times that no other backup covers.
+        let is_undetected = model.diverged.iter().zip(&model.windows).any(|(diverged, (from, to))| *diverged && from <= to);
+        let last_begin = if is_undetected { 0 } else { model.now };
+        // Time passes, so that the window begins at each second of the model.
+        for begin in 0..=last_begin {
+            let expired = policy.expired(&catalogue, &names, at(begin + i64::from(days) * 86_400));
+            let old = model.bases.iter().zip(&model.diverged);
+            let old = old.filter(|(base, diverged)| !**diverged && base.manifest.at <= at(begin));
+            prop_assert!(old.rev().skip(1).all(|(base, _)| expired.bases.contains(&base.id)), "an old backup is retained");
+            prop_assert!(model.bases.is_empty() || expired.bases.len() < model.bases.len(), "the last good base is gone");
+            let bases = model.bases.iter().filter(|base| !expired.bases.contains(&base.id)).cloned().collect();
+            let mut pieces = model.pieces.clone();
+            if let Some((from, number)) = expired.log_before {
+                pieces.retain(|epoch, _| *epoch >= from);
+                if let Some(of_epoch) = pieces.get_mut(&from) {
+                    of_epoch.retain(|piece| piece.number >= number);
+                }
             }
-        }
-        let after = Catalogue::new(bases, pieces, model.epochs.clone());
-        let begin = model.now - i64::from(days) * 86_400;
-        for second in begin.max(0)..=model.now {
-            let target = RecoveryTarget::At(at(second));
-            prop_assert!(after.plan_restore(&target).is_ok() || catalogue.plan_restore(&target).is_err(), "second {second}");
+            let after = Catalogue::new(bases, pieces, model.epochs.clone());
+            for second in begin..=model.now {
+                let target = RecoveryTarget::At(at(second));
+                prop_assert!(after.plan_restore(&target).is_ok() || catalogue.plan_restore(&target).is_err(), "second {second}");
+            }
         }
     }
 }
