@@ -2,6 +2,7 @@
 //!
 //! It is a separate process (`regent-controller databases`) with its own permissions. Running databases do not depend on it.
 
+mod aliases;
 pub mod apply;
 pub(crate) mod audit;
 pub mod backup;
@@ -41,7 +42,7 @@ pub fn kinds() -> [CustomResourceDefinition; 2] {
     for (kind, default) in kinds.iter_mut().zip(readiness::defaults()) {
         let schemas = kind.spec.versions.iter_mut().filter_map(|version| version.schema.as_mut()?.open_api_v3_schema.as_mut());
         for status in schemas.filter_map(|schema| schema.properties.as_mut()?.get_mut("status")) {
-            status.default = Some(JSON(default.clone()));
+            status.default = Some(JSON(aliases::add_to_status(default.clone())));
         }
     }
     kinds

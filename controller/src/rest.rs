@@ -304,7 +304,8 @@ impl Caller {
         let patch = json!({ "metadata": { "annotations": { annotation: value } } });
         self.upstream.patch(Kind::Database, id, &patch).await?;
         let message = format!("requested: see status.{field} of the database for the outcome");
-        Ok(with_location(json_reply(StatusCode::ACCEPTED, &json!({ "asked": value, "message": self.message(&message) })), id, ""))
+        let body = json!({ "requested": value, "asked": value, "message": self.message(&message) });
+        Ok(with_location(json_reply(StatusCode::ACCEPTED, &body), id, ""))
     }
 
     fn message<'a>(&self, done: &'a str) -> &'a str {

@@ -48,9 +48,9 @@ spec:
         variables.free
       message: proxy.image requires permission to create pods in this namespace
       reason: Forbidden
-    # Its scripts run in the database's container.
-    - expression: "oldObject != null || !has(object.spec.firstSchema) || variables.free"
-      message: firstSchema runs programs in the pods of a database, so it is for those who may make pods in this namespace
+    # The CRD makes both spellings immutable, so only creation is checked.
+    - expression: "oldObject != null || !(has(object.spec.initScripts) || has(object.spec.firstSchema)) || variables.free"
+      message: initScripts (or firstSchema) runs programs in the database's pods, so it requires permission to create pods in this namespace
       reason: Forbidden
     # By these a server runs programs, or takes libraries from anywhere. What its image has may be loaded by name.
     - expression: >-

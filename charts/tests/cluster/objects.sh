@@ -200,6 +200,11 @@ allowed "everybody sets others, and loads what the image has" asks regent-edit '
 refused "who may make no pods chooses no image" "another image" asks regent-edit '"image":"example.org/any"'
 refused "nor that of the proxy" "proxy.image requires" asks regent-edit '"proxy":{"image":"example.org/any:1"}'
 allowed "an administrator chooses it" asks admin '"proxy":{"image":"example.org/any:1"}'
+for field in initScripts firstSchema; do
+  refused "an editor may not set $field" "runs programs" asks regent-edit "\"$field\":\"tables\""
+  refused "nor add it later" "only at creation" as regent-edit PATCH "$kinds/databases/shop?$dry" "{\"spec\":{\"$field\":\"tables\"}}" $merge
+  allowed "an administrator may set it" asks admin "\"$field\":\"tables\""
+done
 allowed "every editor enables and places proxies" asks regent-edit '"proxy":{"nodeSelector":{"pool":"apps"},"tolerations":[{"operator":"Exists"}]}'
 refused "who may not read another namespace begins with no database of it" "read Databases and Secrets there" asks regent-edit "\"from\":{\"database\":\"shop\",\"namespace\":\"$system\"}"
 allowed "who may read it does" asks admin "\"from\":{\"database\":\"shop\",\"namespace\":\"$system\"}"

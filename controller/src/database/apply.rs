@@ -18,7 +18,7 @@ use super::kind::{Database, DatabaseStatus};
 use super::observe::{AgentClient, Observer};
 use super::passwords::is_shared;
 use super::plan::{FAST_REQUEUE, Plan, Step, plan};
-use super::{readiness, switchover};
+use super::{aliases, readiness, switchover};
 use crate::client::{ApiError, call, find};
 use crate::cluster::agents::AgentError;
 use crate::cluster::api::Objects;
@@ -170,7 +170,7 @@ async fn write_status(
     }
     let api: Api<Database> = Api::namespaced(client.clone(), &database.namespace().unwrap_or_default());
     let name = database.name_any();
-    let mut status = json!({ "status": merge_patch(&json!(stored), json!(plan.status)) });
+    let mut status = json!({ "status": aliases::add_to_status(merge_patch(&json!(stored), json!(plan.status))) });
     if let Some(revision) = revision {
         status["metadata"] = json!({ "resourceVersion": revision });
     }
@@ -286,7 +286,7 @@ impl StepContext<'_> {
         let conditions = stored.filter(|stored| !stored.state.is_empty()).unwrap_or_default().conditions;
         let conditions =
             readiness::backup_conditions(&BackupState { conditions, ..state.clone() }, &Timestamp::now().to_string());
-        let status = json!({ "status": BackupState { conditions, ..state.clone() } });
+        let status = json!({ "status": aliases::add_to_status(json!(BackupState { conditions, ..state.clone() })) });
         let (params, patch) = (PatchParams::default(), Patch::Merge(&status));
         let what = format!("write the status of Backup {backup}");
         call(what, self.backups().patch_status(backup, &params, &patch)).await.map(drop)

@@ -34,7 +34,7 @@ use super::kind::Condition;
     printcolumn(name = "State", type_ = "string", json_path = ".status.state"),
     printcolumn(name = "Restores", type_ = "string", json_path = ".status.at"),
     printcolumn(name = "Stored", type_ = "string", json_path = ".status.stored"),
-    printcolumn(name = "Says", type_ = "string", json_path = ".status.says"),
+    printcolumn(name = "Message", type_ = "string", json_path = ".status.message"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
 #[serde(rename_all = "camelCase")]
@@ -66,6 +66,7 @@ pub enum Method {
 /// The status of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
+#[schemars(transform = super::aliases::add_to_schema)]
 pub struct BackupState {
     /// Waiting, Making, Ready, or Verified: a server was started on the stored backup and read it. A snapshot is Taken until it
     /// is verified, Failed if verification fails, and Ready if verification could not run. A base backup is Unusable while it is

@@ -34,7 +34,7 @@ use crate::inject::NotificationTarget;
     printcolumn(name = "Serving", type_ = "string", json_path = ".status.serving"),
     printcolumn(name = "Copies", type_ = "string", json_path = ".status.copies"),
     printcolumn(name = "Restorable", type_ = "date", json_path = ".status.recovery.latest"),
-    printcolumn(name = "Says", type_ = "string", json_path = ".status.says"),
+    printcolumn(name = "Message", type_ = "string", json_path = ".status.message"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     validation = Rule::new("self.metadata.name.matches('^[a-z]([-a-z0-9]{0,38}[a-z0-9])?$')")
         .message("a database name has at most 40 lower-case letters, digits and '-', and starts with a letter: Service names \
@@ -53,6 +53,11 @@ use crate::inject::NotificationTarget;
     validation = Rule::new("has(self.firstSchema) == has(oldSelf.firstSchema) && (!has(self.firstSchema) || self.firstSchema \
         == oldSelf.firstSchema)")
         .message("firstSchema applies only at creation: change the schema with SQL"),
+    validation = Rule::new("has(self.initScripts) == has(oldSelf.initScripts) && (!has(self.initScripts) || self.initScripts \
+        == oldSelf.initScripts)")
+        .message("initScripts applies only at creation: change the schema with SQL"),
+    validation = Rule::new("!has(self.initScripts) || !has(self.firstSchema)")
+        .message("firstSchema is the former name of initScripts: set only one of them"),
     validation = Rule::new("!has(self.storageLimit) || quantity(self.storageLimit).compareTo(quantity(self.storage)) >= 0")
         .message("storageLimit is the largest size, and cannot be below storage"),
     validation = Rule::new("!has(self.from) || [has(self.from.database), has(self.from.backup), has(self.from.store)].exists_one(given, given)")
@@ -76,6 +81,7 @@ use crate::inject::NotificationTarget;
         .message("the witness's volume cannot change: keep its `storage` and `storageClass`")
 )]
 #[serde(rename_all = "camelCase")]
+#[schemars(transform = super::aliases::add_to_schema)]
 pub struct DatabaseSpec {
     /// Database engine: mysql, mariadb or postgres. Immutable.
     #[x_kube(validation = Rule::new("self == oldSelf").message("the engine cannot change: create another Database"))]
@@ -129,7 +135,7 @@ pub struct DatabaseSpec {
     pub settings: BTreeMap<String, String>,
     /// ConfigMap with the initial schema: scripts (*.sql, *.sh, *.sql.gz) that run once, in name order, when a new database is
     /// created.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, alias = "initScripts", skip_serializing_if = "Option::is_none")]
     pub first_schema: Option<String>,
     /// Maintenance window for restarts: "Sun 02:00-05:00 Europe/Berlin", "Sat,Sun 22:00-04:00" (UTC). Default: any time. A
     /// rollout that has started runs to completion.
@@ -206,6 +212,7 @@ pub enum Durability {
 /// The observed state of the database.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(transform = super::aliases::add_to_schema)]
 pub struct DatabaseStatus {
     /// The generation of `spec` that this status describes.
     #[serde(default)]
@@ -283,6 +290,7 @@ pub struct Recovery {
 
 /// A requested switchover.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = super::aliases::add_to_schema)]
 pub struct Switchover {
     /// The annotation's value.
     pub asked: String,
@@ -310,6 +318,7 @@ pub struct SwitchoverWait {
 
 /// A requested in-place restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = super::aliases::add_to_schema)]
 pub struct BroughtBack {
     /// The requested value.
     pub asked: String,
@@ -337,6 +346,7 @@ pub struct BroughtBack {
 
 /// A major upgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = super::aliases::add_to_schema)]
 pub struct Upgrade {
     /// The previous version.
     pub from: String,
@@ -364,6 +374,7 @@ pub struct Binding {
 /// A requested password rotation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(transform = super::aliases::add_to_schema)]
 pub struct NewPasswords {
     /// The annotation's value.
     pub asked: String,

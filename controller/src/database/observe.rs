@@ -291,7 +291,7 @@ impl<'a> Observer<'a> {
         creation_error(&events, Timestamp::now())
     }
 
-    /// Pods wait for a missing `firstSchema` ConfigMap without reporting an error.
+    /// Pods wait for a missing `initScripts` ConfigMap without reporting an error.
     async fn missing_schema(&self) -> Result<Option<String>, ApiError> {
         let Some(name) = &self.database.spec.first_schema else { return Ok(None) };
         let found = self.get::<ConfigMap>(name).await?;

@@ -25,7 +25,7 @@ enum Health {
 /// The default statuses of a Database and of a Backup.
 pub(super) fn defaults() -> [Value; 2] {
     let pending = backup_conditions(&BackupState::default(), "1970-01-01T00:00:00Z");
-    [json!({ "observedGeneration": UNOBSERVED }), json!({ "says": PENDING, "conditions": pending })]
+    [json!({ "observedGeneration": UNOBSERVED, "says": "" }), json!({ "says": PENDING, "conditions": pending })]
 }
 
 /// Derives the three conditions from the rest of `status`. `stored` supplies the transition times.

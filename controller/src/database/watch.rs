@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::api::Api;
 use kube::runtime::controller::{Action, Config, Controller};
@@ -12,6 +12,7 @@ use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use kube::{Client, ResourceExt};
 
+use super::aliases;
 use super::apply::{ReconcileError, reconcile};
 use super::backup::{Backup, snapshot_disposal};
 use super::defaults::Defaults;
@@ -63,10 +64,11 @@ async fn run_in(client: Client, namespace: Option<&String>, context: Arc<Reconci
         .owns(sets, managed)
         .watches(backups, watcher::Config::default(), database_of);
     let disposals = Box::pin(snapshot_disposal::run(context.client.clone(), namespace));
+    let backfill = Box::pin(aliases::backfill(context.client.clone(), namespace));
     let results = controller.run(on_change, on_error, context);
     tokio::select! {
         () = results.for_each(|_| std::future::ready(())) => {}
-        () = disposals => {}
+        _ = join(disposals, backfill) => {}
     }
 }
 

@@ -11,7 +11,7 @@ type Endpoint = (&'static str, &'static str, &'static str, Option<&'static str>,
 
 const ITEM: &str = "/api/v1/databases/{namespace}/{name}";
 
-const ENDPOINTS: [Endpoint; 15] = [
+const ENDPOINTS: [Endpoint; 16] = [
     ("/api/v1/databases", "get", "List the databases that you may see.", None, 200, "Databases"),
     ("/api/v1/databases", "post", "Create a database. Idempotent.", Some("NewDatabase"), 201, "Database"),
     (ITEM, "get", "Get a database and its status.", None, 200, "Database"),
@@ -38,13 +38,14 @@ const ENDPOINTS: [Endpoint; 15] = [
     ),
     ("/switchover", "post", "Switch over to another member.", Some("Switchover"), 202, "Message"),
     (
-        "/bring-back",
+        "/restore-in-place",
         "post",
         "Restore this database in place to a point in time; then confirm or undo the restore.",
         Some("BringBack"),
         202,
         "Message",
     ),
+    ("/bring-back", "post", "Former name of restore-in-place.", Some("BringBack"), 202, "Message"),
     ("/upgrade", "post", "Upgrade all members to the version that one of them has tested.", Some("TriedVersion"), 202, "Message"),
     ("/api/v1/events", "get", "Stream database changes as server-sent events; resume with Last-Event-ID.", None, 200, "Database"),
     ("/openapi.json", "get", "This description.", None, 200, "Message"),
@@ -182,7 +183,7 @@ fn schemas() -> Map<String, Value> {
             "NewPasswords",
             json!({ "type": "object", "properties": { "keep": { "type": "string", "description": "How long the old passwords stay valid, such as 1h or now. Default: 24h." } } }),
         ),
-        ("Message", json!({ "type": "object", "properties": { "message": text() } })),
+        ("Message", json!({ "type": "object", "properties": { "message": text(), "requested": text() } })),
         (
             "Problem",
             json!({ "type": "object", "properties": {

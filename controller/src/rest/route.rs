@@ -65,7 +65,7 @@ pub(crate) fn find(method: &Method, path: &str) -> Result<Route, Problem> {
                     one_of(&[(&Method::GET, Route::Backups(id.clone())), (&Method::POST, Route::CreateBackup(id))], "GET, POST")
                 }
                 "restore" => one_of(&[(&Method::POST, Route::Restore(id))], "POST"),
-                "bring-back" => one_of(&[(&Method::POST, Route::RestoreInPlace(id))], "POST"),
+                "restore-in-place" | "bring-back" => one_of(&[(&Method::POST, Route::RestoreInPlace(id))], "POST"),
                 "upgrade" => one_of(&[(&Method::POST, Route::Upgrade(id))], "POST"),
                 "passwords" => one_of(&[(&Method::POST, Route::RotatePasswords(id))], "POST"),
                 "switchover" => one_of(&[(&Method::POST, Route::Switchover(id))], "POST"),

@@ -1,13 +1,16 @@
 //! The `Database` CRD: its validation rules, and the objects created from it.
 
+use std::sync::Arc;
+
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::ResourceExt;
 use kube::api::{Api, DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::ApiResource;
+use regent_controller::client::Clients;
 use regent_controller::database;
-use regent_controller::database::act::reconcile;
+use regent_controller::database::apply::reconcile;
 use regent_controller::database::backup::Backup;
 use regent_controller::database::kind::Database;
 use serde_json::{Value, json};
@@ -45,6 +48,12 @@ async fn create(world: &World, name: &str, spec: Value) -> Result<Database, Stri
         from(json!({ "apiVersion": "regent.dev/v1alpha1", "kind": "Database", "metadata": { "name": name }, "spec": spec }));
     let created = api.create(&PostParams::default(), &wanted).await.map_err(|error| error.to_string())?;
     created.try_parse().map_err(|error| error.to_string())
+}
+
+/// The status as JSON, with the aliases that the Rust types lack.
+async fn raw_status<K: kube::Resource<DynamicType = ()>>(world: &World, name: &str) -> Value {
+    let api = Api::<DynamicObject>::namespaced_with(world.client.clone(), &world.namespace, &ApiResource::erase::<K>(&()));
+    api.get(name).await.unwrap().data["status"].take()
 }
 
 async fn patch_spec(world: &World, name: &str, spec: Value) -> Result<Database, String> {
@@ -111,6 +120,7 @@ async fn invalid_specs_and_changes_are_rejected_at_admission() {
         ("k", json!({ "engine": "mysql", "backup": { "method": "stream" } }), "MySQL cannot stream"),
         ("l", json!({ "engine": "mysql", "backup": { "store": "s3://a", "claim": "b" } }), "one repository"),
         ("m", json!({ "engine": "mysql", "from": { "database": "a", "claim": "b" } }), "file:///backups/NAMESPACE"),
+        ("n", json!({ "engine": "mysql", "initScripts": "a", "firstSchema": "a" }), "set only one"),
         ("1-shop", good.clone(), "starts with a letter"),
     ] {
         let refused = create(&world, name, wrong.clone()).await.expect_err(&wrong.to_string());
@@ -123,6 +133,7 @@ async fn invalid_specs_and_changes_are_rejected_at_admission() {
     patch_spec(&world, "good", json!({ "storage": "20Gi" })).await.unwrap();
     for (change_to, expected) in [
         (json!({ "engine": "postgres" }), "the engine cannot change"),
+        (json!({ "initScripts": "a" }), "initScripts applies only at creation"),
         (json!({ "storage": "5Gi" }), "a volume cannot shrink"),
         (json!({ "storageClass": "fast" }), "volumes cannot change their class"),
         (json!({ "from": { "store": "s3://a/b/c" } }), "`from` applies only at creation"),
@@ -152,6 +163,44 @@ async fn the_default_status_is_not_ready_and_counts_as_none() {
     assert!(status.conditions.iter().any(|condition| condition.type_ == "Reconciling"));
     let message = status.restore.unwrap().says;
     assert!(message.contains("creat"), "a restore that is set at creation is ignored: {message}");
+    let raw = raw_status::<Database>(&world, "shop").await;
+    assert_eq!((&raw["message"], &raw["restore"]["message"]), (&json!(status.says), &json!(message)));
+    assert_eq!(raw["restore"]["finished"], raw["restore"]["over"]);
+}
+
+#[tokio::test]
+async fn both_spellings_of_init_scripts_give_the_same_immutable_spec() {
+    let Some(world) = world_with_crds().await else { return };
+    for (name, field) in [("old", "firstSchema"), ("new", "initScripts")] {
+        let created = create(&world, name, json!({ "engine": "mysql", field: "tables" })).await.unwrap();
+        assert_eq!(created.spec.first_schema.as_deref(), Some("tables"));
+        assert!(patch_spec(&world, name, json!({ field: "other" })).await.unwrap_err().contains("only at creation"));
+    }
+}
+
+#[tokio::test]
+async fn statuses_of_an_earlier_release_gain_aliases_when_the_controller_starts() {
+    let Some(world) = world_with_crds().await else { return };
+    let (databases, backups) = (world.api::<Database>(), world.api::<Backup>());
+    reconcile(&world.client, &create(&world, "shop", json!({ "engine": "mysql" })).await.unwrap(), NO_AGENT).await.unwrap();
+    reconcile(&world.client, &databases.get("shop").await.unwrap(), NO_AGENT).await.unwrap();
+    let manifest = from(json!({ "metadata": { "name": "orphan" }, "spec": { "database": "deleted" } }));
+    backups.create(&PostParams::default(), &manifest).await.unwrap();
+    let (missing, stale) = (json!({ "status": { "message": null } }), json!({ "status": { "says": "damaged" } }));
+    databases.patch_status("shop", &PatchParams::default(), &Patch::Merge(missing)).await.unwrap();
+    backups.patch_status("orphan", &PatchParams::default(), &Patch::Merge(stale)).await.unwrap();
+
+    let (clients, namespaces) =
+        (Clients { acting: world.client.clone(), watching: world.client.clone() }, [world.namespace.clone()]);
+    let controller = database::watch::run(clients, &namespaces, NO_AGENT, Default::default(), Arc::default(), Arc::default());
+    let updated = until("both statuses have the message", async || {
+        let (shop, orphan) = (raw_status::<Database>(&world, "shop").await, raw_status::<Backup>(&world, "orphan").await);
+        (shop["message"] == shop["says"] && orphan["message"] == "damaged").then_some(())
+    });
+    tokio::select! {
+        () = controller => panic!("the controller stopped"),
+        () = updated => {}
+    }
 }
 
 #[tokio::test]
@@ -197,6 +246,7 @@ async fn pending_backup_reports_the_reason() {
     let shop = create(&world, "shop", json!({ "engine": "postgres" })).await.unwrap();
     reconcile(&world.client, &shop, NO_AGENT).await.unwrap();
     assert!(message().await.contains("no backup repository"));
+    assert_eq!(raw_status::<Backup>(&world, "early").await["message"], message().await);
 }
 
 #[tokio::test]

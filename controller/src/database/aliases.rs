@@ -1,0 +1,77 @@
+//! Standard spellings of released `Database` and `Backup` fields.
+//!
+//! The Rust types are released and cannot gain fields. So the aliases are added to their schemas and to each status that is written.
+
+use std::time::Duration;
+
+use kube::api::{Api, ApiResource, DynamicObject, ListParams, Patch, PatchParams};
+use kube::{Client, ResourceExt};
+use serde_json::{Value, json};
+
+use super::backup::Backup;
+use super::kind::Database;
+use crate::client::{ApiError, call};
+
+/// Each released name, and its standard spelling.
+const ALIASES: [(&str, &str); 6] = [
+    ("firstSchema", "initScripts"),
+    ("says", "message"),
+    ("asked", "requested"),
+    ("over", "finished"),
+    ("beside", "annotation"),
+    ("founding", "historyId"),
+];
+/// The objects in a status that have aliases. Others, such as `settings`, have keys that users choose.
+const PARENTS: [&str; 5] = ["", "/switchover", "/restore", "/upgrade", "/passwords"];
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+pub(super) fn add_to_schema(schema: &mut schemars::Schema) {
+    let Some(properties) = schema.get_mut("properties").and_then(Value::as_object_mut) else { return };
+    for (released, standard) in ALIASES {
+        let Some(Value::Object(property)) = properties.get_mut(released) else { continue };
+        let mut alias = property.clone();
+        // A default would contradict the released key in a status that an earlier release wrote.
+        alias.remove("default");
+        property.insert("description".to_owned(), json!(format!("Former name of `{standard}`.")));
+        properties.insert(standard.to_owned(), alias.into());
+    }
+}
+
+pub(super) fn add_to_status(mut status: Value) -> Value {
+    for parent in PARENTS {
+        let Some(Value::Object(fields)) = status.pointer_mut(parent) else { continue };
+        for (released, standard) in ALIASES {
+            if let Some(value) = fields.get(released).cloned() {
+                fields.insert(standard.to_owned(), value);
+            }
+        }
+    }
+    status
+}
+
+/// Updates the statuses that an earlier release wrote. A reconcile would skip them, because it compares only the released keys.
+pub(super) async fn backfill(client: Client, namespace: Option<&String>) {
+    for kind in [ApiResource::erase::<Database>(&()), ApiResource::erase::<Backup>(&())] {
+        while let Err(error) = backfill_kind(&client, namespace, &kind).await {
+            tracing::warn!(%error, "cannot update a status of an earlier release; retrying");
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+async fn backfill_kind(client: &Client, namespace: Option<&String>, kind: &ApiResource) -> Result<(), ApiError> {
+    let api_in = |namespace: &str| Api::<DynamicObject>::namespaced_with(client.clone(), namespace, kind);
+    let all = namespace.map_or_else(|| Api::all_with(client.clone(), kind), |namespace| api_in(namespace));
+    let mut result = Ok(());
+    for object in call(format!("list {}", kind.plural), all.list(&ListParams::default())).await? {
+        let status = add_to_status(object.data["status"].clone());
+        if status != object.data["status"] {
+            // The resourceVersion keeps this from undoing a concurrent reconcile.
+            let patch = Patch::Merge(json!({ "metadata": { "resourceVersion": object.resource_version() }, "status": status }));
+            let (api, name) = (api_in(&object.namespace().unwrap_or_default()), object.name_any());
+            let action = format!("write the status of {} {name}", kind.kind);
+            result = result.and(call(action, api.patch_status(&name, &PatchParams::default(), &patch)).await.map(drop));
+        }
+    }
+    result
+}
