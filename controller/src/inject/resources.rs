@@ -92,7 +92,7 @@ pub(super) fn amount(quantity: &Value) -> Option<i128> {
     let factor = if unit.is_empty() { 1_000_000 } else { UNITS.iter().find(|(name, _)| *name == unit)?.1 };
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     // More than nine decimal places are insignificant.
-    let fraction = &fraction[..fraction.len().min(9)];
+    let fraction = fraction.get(..fraction.len().min(9))?;
     let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
     digits.checked_mul(factor).map(|product| product / 10_i128.pow(u32::try_from(fraction.len()).unwrap_or(0)))
 }
@@ -126,6 +126,7 @@ mod tests {
         for (text, millionths) in table {
             assert_eq!(amount(&json!(text)), Some(millionths), "{text}");
         }
+        assert_eq!(amount(&json!("1.12345678é")), None);
         assert_eq!(amount(&json!(2)), Some(2_000_000));
         assert_eq!((amount(&json!("1e3")), amount(&Value::Null), amount(&json!("x"))), (None, None, None));
     }
