@@ -1,5 +1,7 @@
 //! Passes the image's environment variables (account, password, database) to the agent that bootstraps the cluster.
 
+use std::path::Path;
+
 use k8s_openapi::api::core::v1::{Container, EnvFromSource, VolumeMount};
 use regent_core::pod_env;
 use serde_json::{Value, json};
@@ -124,7 +126,7 @@ impl InheritedVariables {
 
     fn add_file(&mut self, container: &Container, target: &str, source: &str, entry: &Value) {
         let path = entry["value"].as_str().unwrap_or_default();
-        let covers = |mount: &&VolumeMount| path.starts_with(mount.mount_path.trim_end_matches('/'));
+        let covers = |mount: &&VolumeMount| Path::new(path).starts_with(&mount.mount_path);
         let Some(mount) = mounts(container).filter(covers).max_by_key(|mount| mount.mount_path.len()) else {
             self.warnings.push(format!("the file in {source}_FILE is not on a volume, so it is ignored"));
             return;

@@ -378,6 +378,15 @@ fn image_variables_are_passed_to_the_agent_unchanged() {
 }
 
 #[test]
+fn file_variable_is_ignored_if_a_mount_shares_only_a_name_prefix() {
+    let mut pod = mysql();
+    let container = &mut pod["spec"]["containers"][0];
+    container["env"] = json!([{ "name": "MYSQL_ROOT_PASSWORD_FILE", "value": "/secrets/root" }]);
+    container["volumeMounts"].as_array_mut().unwrap().push(json!({ "name": "other", "mountPath": "/secret" }));
+    assert!(env(agent(&injected(&pod)), "REGENT_ROOT_PASSWORD_FILE").is_null());
+}
+
+#[test]
 fn image_variables_are_applied_or_cause_a_warning() {
     let mut before = mysql();
     before["spec"]["containers"][0]["env"] = json!([
