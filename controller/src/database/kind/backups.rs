@@ -44,7 +44,8 @@ pub struct Backup {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<String>,
     /// Disposal deadline in days: "90d". A CronJob deletes older backups from the repository, even the last one, and also after
-    /// this Database is deleted. `keep` must fit within it. Volumes and snapshots are not deleted. Default: none.
+    /// this Database is deleted. `keep` must fit within it. The controller deletes older volume snapshots. Volumes are not
+    /// deleted. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}d$"))]
     pub dispose_after: Option<String>,
