@@ -84,9 +84,7 @@ pub(crate) fn witness_set(members: &str) -> String {
 impl ClusterName {
     /// Accepts a DNS label of at most 48 characters, because derived Service and EndpointSlice names are limited to 63.
     pub fn parse(text: &str) -> Result<Self, BadClusterName> {
-        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-        let starts_ok = text.starts_with(|c: char| c.is_ascii_lowercase());
-        let valid = text.len() <= 48 && text.chars().all(is_allowed) && starts_ok && !text.ends_with('-');
+        let valid = text.len() <= 48 && is_dns_label(text) && text.starts_with(|c: char| c.is_ascii_lowercase());
         if valid { Ok(Self(text.to_owned())) } else { Err(BadClusterName(text.to_owned())) }
     }
 

@@ -3,6 +3,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::api::ObjectMeta;
 
 use super::objects::EpochMark;
 pub use crate::compat::cluster_janitor::*;
@@ -73,7 +74,11 @@ pub fn emptied(slice: &EndpointSlice) -> EndpointSlice {
 
 #[must_use]
 pub fn epoch_of_slice(slice: &EndpointSlice) -> Option<EpochMark> {
-    let annotations = slice.metadata.annotations.as_ref()?;
+    epoch_mark(&slice.metadata)
+}
+
+pub(super) fn epoch_mark(metadata: &ObjectMeta) -> Option<EpochMark> {
+    let annotations = metadata.annotations.as_ref()?;
     let holder = annotations.get(names::HOLDER).cloned().unwrap_or_default();
     Some(EpochMark { epoch: annotations.get(names::EPOCH)?.clone(), holder })
 }

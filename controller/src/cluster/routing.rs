@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Service;
 
+use super::janitor::epoch_mark;
 use super::objects::EpochMark;
 pub use crate::compat::cluster_routing::*;
 use crate::inject::Repoint;
@@ -16,9 +17,7 @@ const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 /// Epoch and holder that an agent wrote on the Service, which it does with `serviceSelector` only.
 #[must_use]
 pub fn service_epoch(service: &Service) -> Option<EpochMark> {
-    let annotations = service.metadata.annotations.as_ref()?;
-    let holder = annotations.get(names::HOLDER).cloned().unwrap_or_default();
-    Some(EpochMark { epoch: annotations.get(names::EPOCH)?.clone(), holder })
+    epoch_mark(&service.metadata)
 }
 
 /// The selected pod, unless the slices have a newer epoch than the selector. No agent writes both in one epoch, so slices with

@@ -18,6 +18,7 @@ use super::kind::{Database, DatabaseStatus};
 use super::observe::{AgentClient, Observer};
 use super::passwords::is_shared;
 use super::plan::{FAST_REQUEUE, Plan, Step, plan};
+use super::template::MANAGER;
 use super::{aliases, readiness, switchover};
 use crate::client::{ApiError, call, find};
 use crate::cluster::agents::AgentError;
@@ -26,9 +27,6 @@ use crate::cluster::objects::Kind;
 use crate::cluster::secrets::{PROXY_TOKEN, new_password};
 pub use crate::compat::database_apply::*;
 use crate::names::{BadClusterName, ClusterName};
-
-/// The field manager of all writes.
-const MANAGER: &str = "regent-databases";
 
 /// A failed reconcile. It is retried.
 #[derive(Debug, thiserror::Error)]

@@ -12,12 +12,10 @@ use super::service_account;
 use super::tune::{CurrentTuning, Tuned};
 use crate::cluster::objects::{Kind, Object};
 pub use crate::compat::database_template::*;
-use crate::inject::PREFER_OWN;
+use crate::inject::{PREFER_OWN, SETTINGS, default_data_dir};
 use crate::names;
 
-/// Annotation: the settings of the cluster, as JSON.
-const SETTINGS: &str = "regent.dev/settings";
-/// The `managed-by` label of the objects that belong to a [`Database`].
+/// The field manager and `managed-by` label of the objects that belong to a [`Database`].
 pub const MANAGER: &str = "regent-databases";
 /// Annotation: `<hash of all objects>/<hash of the pod template>`. The objects are written only when it changes.
 pub const SPEC_HASH: &str = "regent.dev/made-of";
@@ -216,8 +214,10 @@ fn template(name: &str, database: &Database, shape: &RenderInput) -> Value {
     // A service mesh redirects traffic before its proxy runs, so the member could not start.
     labels["sidecar.istio.io/inject"] = json!("false");
     let mut volumes = vec![json!({ "name": "tmp", "emptyDir": {} })];
-    let mut mounts =
-        vec![json!({ "name": "data", "mountPath": data_dir(spec.engine) }), json!({ "name": "tmp", "mountPath": "/tmp" })];
+    let mut mounts = vec![
+        json!({ "name": "data", "mountPath": default_data_dir(spec.engine.kind()) }),
+        json!({ "name": "tmp", "mountPath": "/tmp" }),
+    ];
     if spec.engine == Engine::Postgres {
         // Parallel queries share memory here, and a container has 64 MiB of it.
         volumes.push(json!({ "name": "shm", "emptyDir": { "medium": "Memory" } }));
@@ -325,10 +325,6 @@ fn spec_source(database: &Database) -> Option<SourceLocation> {
 /// The repository: the official image's, or a mirror's.
 fn image(spec: &DatabaseSpec) -> String {
     spec.image.clone().unwrap_or_else(|| format!("docker.io/library/{}", spec.engine.as_str()))
-}
-
-fn data_dir(engine: Engine) -> &'static str {
-    if engine == Engine::Postgres { "/var/lib/postgresql/data" } else { "/var/lib/mysql" }
 }
 
 /// The application's account and database, in the variables of the official images. Regent supplies the password.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use regent_core::{EngineKind, Settings};
 
 use super::adoption::{self, Adoption};
-use super::backup::{self, Backups};
+use super::backup::{self, Backups, bad};
 use super::notifications::{self, NotificationTarget};
 use super::refusal::Refusal;
 use super::{backup_tuning, client_rules, migration, older_image, user};
@@ -71,7 +71,7 @@ const ENTRYPOINT: &str = "regent.dev/entrypoint";
 const DATA_DIR: &str = "regent.dev/data-dir";
 const CONTAINER: &str = "regent.dev/container";
 const PORT: &str = "regent.dev/port";
-const SETTINGS: &str = "regent.dev/settings";
+pub(crate) const SETTINGS: &str = "regent.dev/settings";
 const SERVER_SETTINGS: &str = "regent.dev/server-settings";
 const VERIFY_PERCENT: &str = "regent.dev/verify-percent";
 const PERFORMANCE: &str = "regent.dev/performance";
@@ -170,10 +170,6 @@ impl Annotations {
         }
         Ok(parsed)
     }
-}
-
-fn bad(name: &'static str, value: &str, hint: impl Into<String>) -> Refusal {
-    Refusal::BadAnnotation { name, value: value.to_owned(), wanted: hint.into() }
 }
 
 fn entrypoint(value: &str) -> Result<Vec<String>, Refusal> {

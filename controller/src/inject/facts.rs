@@ -222,7 +222,7 @@ fn default_port(engine: EngineKind) -> u16 {
     }
 }
 
-fn default_data_dir(engine: EngineKind) -> &'static str {
+pub(crate) fn default_data_dir(engine: EngineKind) -> &'static str {
     match engine {
         EngineKind::Postgres => "/var/lib/postgresql/data",
         EngineKind::Mysql | EngineKind::Mariadb => "/var/lib/mysql",

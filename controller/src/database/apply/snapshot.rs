@@ -2,11 +2,10 @@
 
 use hyper::StatusCode;
 use k8s_openapi::api::core::v1::Pod;
-use kube::api::{Api, ListParams};
 use serde_json::{Value, json};
 
 use super::{StepContext, api_message};
-use crate::client::{ApiError, call};
+use crate::client::{ApiError, find};
 use crate::cluster::agents::AgentError;
 use crate::cluster::api::Objects;
 use crate::cluster::objects::{Kind, Object};
@@ -81,10 +80,8 @@ impl StepContext<'_> {
     }
 
     async fn verify(&self, id: &str, pod: &str, claim: &Value) -> Result<(), String> {
-        let api: Api<Pod> = Api::namespaced(self.client.clone(), self.namespace);
-        let by_name = ListParams::default().fields(&format!("metadata.name={pod}"));
-        let found = call(format!("find pod {pod}"), api.list(&by_name)).await.map_err(|error| api_message(&error))?;
-        let member_pod = found.items.first().ok_or_else(|| format!("pod {pod} is gone"))?;
+        let found = find::<Pod>(self.client, self.namespace, pod).await.map_err(|error| api_message(&error))?;
+        let member_pod = found.as_ref().ok_or_else(|| format!("pod {pod} is gone"))?;
         let job = verify_job(self.namespace, id, &verifier_pod(member_pod, id, claim)?);
         self.objects.create(&job).await.map(drop).map_err(|error| api_message(&error))
     }
