@@ -89,12 +89,12 @@ impl Election {
             match self.step().await {
                 Ok(true) => renewed = Some(started),
                 Ok(false) => renewed = None,
-                Err(error) => tracing::warn!(%error, "Lease"),
+                Err(error) => tracing::warn!(%error, "cannot acquire or renew the Lease"),
             }
             heartbeat.beat();
             let was_leader = is_leader.send_replace(renewed.is_some_and(|renewed| renewed.elapsed() < RENEW_DEADLINE));
             if was_leader != *is_leader.borrow() {
-                tracing::info!(leads = !was_leader, "election");
+                tracing::info!(leads = !was_leader, "leadership changed");
             }
             tokio::select! {
                 () = stop.cancelled() => break,

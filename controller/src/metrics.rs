@@ -37,7 +37,7 @@ impl Metrics {
             )?,
             leader: IntGauge::new("regent_controller_is_leader", "1 on the replica that reconciles the clusters' objects.")?,
             injections: counter("regent_controller_injections_total", "Pods seen by the webhook, by result.", "result")?,
-            reconcile_errors: counter("regent_controller_reconcile_errors_total", "Failed rounds, by object.", "object")?,
+            reconcile_errors: counter("regent_controller_reconcile_errors_total", "Failed reconciles, by object.", "object")?,
             janitor: counter("regent_controller_janitor_total", "Primary slices emptied, by reason.", "reason")?,
             policies: IntGaugeVec::new(
                 Opts::new("regent_controller_policy_in_force", "1 while the admission policy refuses older epochs."),

@@ -8,7 +8,7 @@ if [ -z "$mine" ]; then
   printf 'SKIPPED: the kinds are tried on a cluster of the tests only\n'
   return 0
 fi
-allowed "the chart is upgraded with the kinds and HTTP" chart upgrade "$release" "$charts/regent" --set fullnameOverride="$release" \
+allowed "the chart is upgraded with the CRDs and the Database API" chart upgrade "$release" "$charts/regent" --set fullnameOverride="$release" \
   --set databases.enabled=true --set databases.snapshotsAcrossNamespaces=true --set rest.enabled=true
 made_by='"labels":{"app.kubernetes.io/managed-by":"regent-databases","regent.dev/cluster":"shop"}'
 thing() { printf '{"apiVersion":"%s","kind":"%s","metadata":{"name":"%s",%s}%s}' "$1" "$2" "$3" "$made_by" "${4:-}"; }
@@ -113,7 +113,7 @@ other_request() {
 each_verb keeper "/apis/rbac.authorization.k8s.io/v1/namespaces/$system/roles/$release-databases-lease" other_request
 each_verb keeper "/apis/rbac.authorization.k8s.io/v1/clusterroles/$release-databases-snapshots" other_request
 for path in "/api/v1/nodes" "/apis/rbac.authorization.k8s.io/v1/clusterroles"; do
-  refused "who sees to databases may not read $path" forbidden as "$keeper" GET "$path"
+  refused "the Database controller may not read $path" forbidden as "$keeper" GET "$path"
 done
 refused "nor open a shell in a pod" "^no" kubectl auth can-i create pods/exec -n "$databases" --as "$keeper"
 refused "nor delete a database" forbidden as "$keeper" DELETE "$kinds/databases/shop?$dry"
@@ -143,11 +143,11 @@ for change in '.selector = { a: "b" }' '.type = "NodePort"' '.externalIPs = ["19
   refused "no Service that it creates has $change" "must select proxies" creates services ".spec |= ($change)"
 done
 refused "its budgets cover no other pods" "must select proxies" creates poddisruptionbudgets '.spec.selector = {}'
-refused "it may have Kubernetes put no account's token into a Secret" "for applications and stores only" as "$keeper" POST "$core/secrets?$dry" \
+refused "it may not create a ServiceAccount token Secret" "for applications and stores only" as "$keeper" POST "$core/secrets?$dry" \
   "$(thing v1 Secret more ',"type":"kubernetes.io/service-account-token"' | jq -c '.metadata.annotations = { "kubernetes.io/service-account.name": "default" }')"
-allowed "it copies the keys of a store" as "$keeper" POST "$core/secrets?$dry" "$(thing v1 Secret more ',"type":"Opaque"')"
-refused "it makes no volume but out of a snapshot" "its own objects only" as "$keeper" POST "$core/persistentvolumeclaims?$dry" "$(thing v1 PersistentVolumeClaim more "$claim")"
-allowed "it notes on a volume what that holds" patch "$keeper" "$core/persistentvolumeclaims/data-shop-0" '{"metadata":{"annotations":{"regent.dev/data":"mysql 8.4"}}}'
+allowed "it copies a repository's credentials" as "$keeper" POST "$core/secrets?$dry" "$(thing v1 Secret more ',"type":"Opaque"')"
+refused "it creates volumes only from snapshots" "its own objects only" as "$keeper" POST "$core/persistentvolumeclaims?$dry" "$(thing v1 PersistentVolumeClaim more "$claim")"
+allowed "it annotates a volume with its data version" patch "$keeper" "$core/persistentvolumeclaims/data-shop-0" '{"metadata":{"annotations":{"regent.dev/data":"mysql 8.4"}}}'
 refused "and marks it in no other way" "its own objects only" patch "$keeper" "$core/persistentvolumeclaims/data-shop-0" '{"metadata":{"annotations":{"a":"b"}}}'
 for reach in '.volumes = [{ name: "x", hostPath: { path: "/" } }]' '.hostPID = true' '.containers[0].securityContext.privileged = true' \
   '.containers[0].securityContext.capabilities.add = ["SYS_ADMIN"]'; do
@@ -158,7 +158,7 @@ for reach in '.volumes = [{ name: "x", hostPath: { path: "/" } }]' '.hostPID = t
 done
 
 for path in "$kinds/databases" "$core/secrets/c-regent" "$core/configmaps/c-regent"; do
-  refused "who serves databases by HTTP may not read $path itself" forbidden as "system:serviceaccount:$system:$release-rest" GET "$path"
+  refused "the Database API may not read $path itself" forbidden as "system:serviceaccount:$system:$release-rest" GET "$path"
 done
 
 allowed "the API server accepts all of regent-tenant" accepted regent-tenant --set "namespace=$databases" --set 'edit={group:a,account:ci/deploy}'
@@ -168,11 +168,11 @@ bound() {
     roleRef: { apiGroup: "rbac.authorization.k8s.io", kind: "ClusterRole", name: $role }, subjects: [{ kind: "User", apiGroup: "rbac.authorization.k8s.io", name: $role }] }')" >/dev/null
 }
 for role in regent-view regent-edit regent-admin; do bound $role; done
-allowed "who may view sees databases" eventually as regent-view GET "$kinds/databases"
+allowed "a viewer lists databases" eventually as regent-view GET "$kinds/databases"
 refused "and changes none" forbidden as regent-view DELETE "$kinds/databases/shop?$dry"
-allowed "who may edit makes them" eventually as regent-edit POST "$kinds/databases?$dry" "$(database more)"
+allowed "an editor creates them" eventually as regent-edit POST "$kinds/databases?$dry" "$(database more)"
 refused "and reads no password" forbidden as regent-edit GET "$core/secrets/c-regent"
-allowed "who administers them reads how applications connect" eventually as regent-admin GET "$core/secrets/c-regent"
+allowed "an admin reads connection Secrets" eventually as regent-admin GET "$core/secrets/c-regent"
 refused "a database that is protected is not deleted" "is protected: kubectl" eventually as admin DELETE "$kinds/databases/shop"
 
 # What a person may lay over the pods, who may make databases and no pods.
@@ -180,13 +180,13 @@ asks() { as "$1" POST "$kinds/databases?$dry" "$(thing regent.dev/v1alpha1 Datab
 eventually not asks regent-edit '"image":"example.org/any"' >/dev/null
 for own in '"pod":{"spec":{"hostNetwork":true}}' '"pod":{"spec":{"serviceAccountName":"admin"}}' '"pod":{"spec":{"volumes":[{"name":"x","hostPath":{"path":"/"}}]}}' \
   '"pod":{"metadata":{"labels":{"app":"web"}}}' '"pod":{"metadata":{"annotations":{"regent.dev/backup-secret":"c-regent"}}}' '"pod":{"spec":{"containers":[]}}'; do
-  refused "who may make no pods may not say $own" "what the pods of a database run" asks regent-edit "$own"
-  allowed "who may make pods may say it" asks admin "$own"
+  refused "an editor may not set $own" "what the pods of a database run" asks regent-edit "$own"
+  allowed "an administrator may set it" asks admin "$own"
 done
-allowed "everybody says where pods run" asks regent-edit \
+allowed "an editor sets scheduling fields" asks regent-edit \
   '"pod":{"spec":{"nodeSelector":{"disk":"fast"},"tolerations":[{"operator":"Exists"}]},"metadata":{"annotations":{"regent.dev/settings":"{}"}}}'
 for own in archive_command SSL-Passphrase-Command archive_library dynamic_library_path loose_plugin_dir ' plugin_dir' wsrep_notify_cmd; do
-  refused "who may make no pods may not set $own" "runs programs" asks regent-edit "\"settings\":{\"$own\":\"/tmp/x\"}"
+  refused "an editor may not set $own" "runs programs" asks regent-edit "\"settings\":{\"$own\":\"/tmp/x\"}"
 done
 refused "nor load a library from a file" "runs programs" asks regent-edit '"settings":{"shared_preload_libraries":"/tmp/x"}'
 for own in '"log_filename":"postgresql.auto.conf"' '"log_directory":"."' '"general-log-file":"/tmp/x"' '"Loose-Init-Conn":"DROP TABLE t"'; do
@@ -195,9 +195,9 @@ for own in '"log_filename":"postgresql.auto.conf"' '"log_directory":"."' '"gener
 done
 allowed "an editor sets fractions, lists, time zones and character sets" asks regent-edit \
   '"settings":{"long_query_time":"0.5","tls_version":"TLSv1.2,TLSv1.3","TimeZone":"Europe/Berlin","init_connect":"SET NAMES utf8mb4"}'
-allowed "who may make pods may set it" asks admin '"settings":{"archive_command":"/bin/true"}'
-allowed "everybody sets others, and loads what the image has" asks regent-edit '"settings":{"work_mem":"8MB","shared_preload_libraries":"pg_stat_statements,auto_explain"}'
-refused "who may make no pods chooses no image" "another image" asks regent-edit '"image":"example.org/any"'
+allowed "an administrator may set it" asks admin '"settings":{"archive_command":"/bin/true"}'
+allowed "an editor sets other parameters, and loads the image's libraries" asks regent-edit '"settings":{"work_mem":"8MB","shared_preload_libraries":"pg_stat_statements,auto_explain"}'
+refused "an editor may not choose the image" "another image" asks regent-edit '"image":"example.org/any"'
 refused "nor that of the proxy" "proxy.image requires" asks regent-edit '"proxy":{"image":"example.org/any:1"}'
 allowed "an administrator chooses it" asks admin '"proxy":{"image":"example.org/any:1"}'
 for field in initScripts firstSchema; do
@@ -206,10 +206,10 @@ for field in initScripts firstSchema; do
   allowed "an administrator may set it" asks admin "\"$field\":\"tables\""
 done
 allowed "every editor enables and places proxies" asks regent-edit '"proxy":{"nodeSelector":{"pool":"apps"},"tolerations":[{"operator":"Exists"}]}'
-refused "who may not read another namespace begins with no database of it" "read Databases and Secrets there" asks regent-edit "\"from\":{\"database\":\"shop\",\"namespace\":\"$system\"}"
-allowed "who may read it does" asks admin "\"from\":{\"database\":\"shop\",\"namespace\":\"$system\"}"
-allowed "everybody copies what is in his own" asks regent-edit '"from":{"database":"shop"}'
-refused "an instant says nothing of a store" 'or a snapshot' asks regent-edit '"from":{"store":"s3://b/p/shop","at":"2026-11-21T10:00:00Z"}'
+refused "cloning from another namespace needs read access there" "read Databases and Secrets there" asks regent-edit "\"from\":{\"database\":\"shop\",\"namespace\":\"$system\"}"
+allowed "an administrator clones across namespaces" asks admin "\"from\":{\"database\":\"shop\",\"namespace\":\"$system\"}"
+allowed "an editor clones within the namespace" asks regent-edit '"from":{"database":"shop"}'
+refused "from.at is refused with from.store" 'or a snapshot' asks regent-edit '"from":{"store":"s3://b/p/shop","at":"2026-11-21T10:00:00Z"}'
 for keep in '' '90d 3m' '13w 3m'; do
   refused "a disposal deadline of 90d contradicts keep: '$keep'" contradicts asks regent-edit "\"backup\":{\"disposeAfter\":\"90d\",\"keep\":\"$keep\"}"
 done
@@ -223,8 +223,8 @@ kubectl -n "$databases" create role claims --verb=update --resource=pvc --resour
 kubectl -n "$databases" create rolebinding claims --role=claims --user=regent-edit >/dev/null
 allowed "an editor uses the claims that a Role names" eventually asks regent-edit '"backup":{"claim":"new"},"from":{"store":"file:///backups/a/b","claim":"old"}'
 allowed "every editor adds a witness and scratch space" asks regent-edit '"members":2,"witness":{},"backup":{"scratch":{"storage":"1Gi"}}'
-refused "from names one thing" 'exactly one source' asks regent-edit '"from":{"database":"shop","store":"s3://b/p/shop"}'
-refused "who may read no Secret has none used" "allowed to read them" asks regent-edit '"backup":{"store":"s3://b/p","secret":"c-regent"}'
-allowed "who may read it may have it used" asks regent-admin '"backup":{"store":"s3://b/p","secret":"c-regent"}'
+refused "from takes one source" 'exactly one source' asks regent-edit '"from":{"database":"shop","store":"s3://b/p/shop"}'
+refused "an editor may not refer to an unreadable Secret" "allowed to read them" asks regent-edit '"backup":{"store":"s3://b/p","secret":"c-regent"}'
+allowed "a reader of the Secret may refer to it" asks regent-admin '"backup":{"store":"s3://b/p","secret":"c-regent"}'
 as admin PATCH "$kinds/databases/shop" '{"spec":{"backup":{"claim":"nfs","secret":"c-regent"},"serviceAccount":{"annotations":{"a":"b"}},"settings":{"archive_command":"/bin/true"},"pod":{"spec":{"priorityClassName":"high"}}}}' $merge >/dev/null
-allowed "what was there before hinders nobody" as regent-edit PATCH "$kinds/databases/shop?$dry" '{"spec":{"members":5}}' $merge
+allowed "existing restricted fields do not block other changes" as regent-edit PATCH "$kinds/databases/shop?$dry" '{"spec":{"members":5}}' $merge

@@ -38,7 +38,7 @@ refused "epochs are numbers: 9 does not come after 10" "epoch 9 of .c-0. comes a
 refused "an epoch that is no number is refused" "must be there and be a number" to newest c-1
 refused "a negative epoch is refused" "must be there and be a number" to -1 c-1
 refused "an epoch with a leading zero is refused" "must be there and be a number" to 011 c-1
-refused "an epoch that no machine can count is refused" "must be there and be a number" to 99999999999999999999 c-1
+refused "an epoch that overflows is refused" "must be there and be a number" to 99999999999999999999 c-1
 refused "the epoch cannot be taken away" "must be there and be a number" write admin 'del(.metadata.annotations["regent.dev/epoch"])'
 refused "nor all annotations" "must be there and be a number" write admin 'del(.metadata.annotations)'
 refused "nor the holder within an epoch" "one holder" write admin 'del(.metadata.annotations["regent.dev/holder"])'
@@ -57,8 +57,8 @@ allowed "a newer epoch is allowed" to 11 c-0
 refused "a newer epoch over an old resourceVersion is a conflict" "object has been modified" as admin PUT "$slices/c-primary-v4" "$stale"
 
 refused "even the controller may not lower it in passing" "comes after epoch 11" write "$controller" '.metadata.annotations["regent.dev/epoch"] = "1"'
-refused "nor with a wrong word for what it gives up" "comes after epoch 11" reset_to "$controller" 10 0 "" '[]'
-refused "nor while the slice leads somewhere" "comes after epoch 11|put none in" reset_to "$controller" 11 0 "" '[{ "addresses": ["198.18.0.9"] }]'
+refused "nor with a wrong confirmation" "comes after epoch 11" reset_to "$controller" 10 0 "" '[]'
+refused "nor while the slice has an endpoint" "comes after epoch 11|put none in" reset_to "$controller" 11 0 "" '[{ "addresses": ["198.18.0.9"] }]'
 refused "nor for a holder" "comes after epoch 11" reset_to "$controller" 11 0 c-1 '[]'
 refused "nobody else may break the glass" "comes after epoch 11" reset_to admin 11 0 "" '[]'
 allowed "the controller's account may, with all of it in one write" reset_to "$controller" 11 0 "" '[]'

@@ -18,16 +18,16 @@ refused "nor a label that others select by" "label regent.dev/role of a pod only
 refused "nor an annotation" "label regent.dev/role of a pod only" patch "$controller" "$core/pods/c-0" '{"metadata":{"annotations":{"a":"b"}}}'
 allowed "it may label a pod with its role" patch "$controller" "$core/pods/c-0" '{"metadata":{"labels":{"regent.dev/role":"replica"}}}'
 
-refused "it may not lead a Service of yours elsewhere" "objects of Regent's only" patch "$controller" "$core/services/theirs" '{"spec":{"selector":{"app":"mine"}}}'
+refused "it may not redirect a foreign Service" "objects of Regent's only" patch "$controller" "$core/services/theirs" '{"spec":{"selector":{"app":"mine"}}}'
 refused "nor make it its own" "objects of Regent's only" patch "$controller" "$core/services/theirs" '{"metadata":{"labels":{"app.kubernetes.io/managed-by":"regent"}}}'
-refused "nor lead its own Service to other pods" "pods of its own cluster only" patch "$controller" "$core/services/c-primary" '{"spec":{"selector":{"app":"web"}}}'
+refused "nor point its own Service at other pods" "pods of its own cluster only" patch "$controller" "$core/services/c-primary" '{"spec":{"selector":{"app":"web"}}}'
 refused "nor give it addresses of others" "foreign addresses" patch "$controller" "$core/services/c-primary" '{"spec":{"externalIPs":["192.0.2.1"]}}'
 refused "it may not change a ConfigMap of yours" "objects of Regent's only" as "$controller" PUT "$core/configmaps/theirs?$dry" \
   '{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"theirs"},"data":{"a":"b"}}'
 refused "nor a slice" "objects of Regent's only" as "$controller" PUT "$slices/theirs?$dry" "$(as admin GET "$slices/theirs" | jq '.endpoints = []')"
 refused "nor put an endpoint into its own" "put none in" as "$controller" PUT "$slices/c-primary-v4?$dry" "$(v4 | jq '.endpoints = [{ addresses: ["198.18.0.77"] }]')"
 refused "nor a Role of yours" "objects of Regent's only" patch "$controller" "$rbac/roles/theirs" '{"rules":[]}'
-refused "it may not have Kubernetes put an account's token into a Secret" "plain Secrets only" as "$controller" POST "$core/secrets?$dry" \
+refused "it may not create a ServiceAccount token Secret" "plain Secrets only" as "$controller" POST "$core/secrets?$dry" \
   '{"apiVersion":"v1","kind":"Secret","type":"kubernetes.io/service-account-token","metadata":{"name":"c-test","labels":{"app.kubernetes.io/managed-by":"regent"},"annotations":{"kubernetes.io/service-account.name":"default"}}}'
 refused "nor give anybody rights on all ConfigMaps" "by their names" as "$controller" POST "$rbac/roles?$dry" \
   "$(jq -c '.metadata.name = "more" | .rules = [{ apiGroups: [""], resources: ["configmaps"], verbs: ["update"] }]' <<<"$role")"
@@ -45,10 +45,10 @@ refused "nor add a webhook" "CA of its webhook only" webhook '. + [.[0] | .name 
 allowed "it may say which CA its webhook has" webhook "map(.clientConfig.caBundle = \"$ca\")"
 
 refused "an agent may not change a pod's image" "may not change what runs in a pod" patch "$agent" "$core/pods/c-0" "$image" "$strategic"
-allowed "an agent that leads clients by labels may label its pod" patch "$agent" "$core/pods/c-0" '{"metadata":{"labels":{"regent.dev/role":"primary"}}}'
+allowed "an agent in podLabel mode may label its pod" patch "$agent" "$core/pods/c-0" '{"metadata":{"labels":{"regent.dev/role":"primary"}}}'
 as admin PUT "$rbac/roles/c-regent-agent" "$(role_of serviceSelector)" >/dev/null
 eventually agent_request services get >/dev/null
-refused "one that leads them by the selector may give the Service no addresses of others" "foreign addresses" \
+refused "one in serviceSelector mode may not add foreign addresses to the Service" "foreign addresses" \
   as "$agent" PUT "$core/services/c-primary?$dry" "$(as admin GET "$core/services/c-primary" | jq '.spec.externalIPs = ["192.0.2.1"]')"
 allowed "everybody else may change their pods" patch admin "$core/pods/c-0" "$image" "$strategic"
 other=system:serviceaccount:$databases:other

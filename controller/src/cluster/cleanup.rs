@@ -240,7 +240,7 @@ impl Reconciler {
         while let Some(reply) = replies.next().await {
             match reply {
                 Ok(view) => return Some(view),
-                Err(error) => tracing::debug!(%error, "no view"),
+                Err(error) => tracing::debug!(%error, "cannot read the cluster status from an agent"),
             }
         }
         None
@@ -272,7 +272,7 @@ impl Reconciler {
             let api: Api<Pod> = Api::namespaced(self.client.clone(), &pod.namespace().unwrap_or_default());
             let patch = json!({ "metadata": { "uid": uid, "labels": { names::ROLE: role } } });
             match call(format!("label Pod {name}"), api.patch(name, &PatchParams::default(), &Patch::Merge(patch))).await {
-                Ok(_) => tracing::info!(pod = name, role, "labelled"),
+                Ok(_) => tracing::info!(pod = name, role, "role label updated"),
                 // 422: the pod was replaced, and the patch cannot change a UID.
                 Err(error) if error.is_conflict() || matches!(error.code(), Some(404 | 422)) => {}
                 Err(error) => return Err(error),

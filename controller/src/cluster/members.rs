@@ -312,10 +312,10 @@ mod tests {
         assert_eq!(view(10, Some(10)).evictable("db", 0, 3), 1);
         assert_eq!(view(10, Some(10)).evictable("db", 0, 4), 0, "db-3 has stopped");
         assert_eq!(view(10, Some(10)).evictable("db", 1, 3), 0);
-        assert_eq!(view(10, Some(10)).evictable("db", 3, 1), 1, "nobody else is hurt");
+        assert_eq!(view(10, Some(10)).evictable("db", 3, 1), 1, "the other members are healthy");
         let mut joining = view(10, Some(10));
         joining.members.retain(|member| member.name != "db-2");
-        assert_eq!(joining.evictable("db", 0, 3), 0, "it is no member yet");
+        assert_eq!(joining.evictable("db", 0, 3), 0, "the pod has not joined yet");
     }
 
     #[test]

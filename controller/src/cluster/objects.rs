@@ -295,7 +295,7 @@ mod tests {
                 std::fs::write(&path, &text).unwrap();
             }
             let fixture = std::fs::read_to_string(&path).unwrap_or_default();
-            assert_eq!(fixture, text, "write {path} anew by REGENT_UPDATE_ROLES=1, and look at the difference");
+            assert_eq!(fixture, text, "regenerate {path} with REGENT_UPDATE_ROLES=1, and review the diff");
         }
     }
 }

@@ -268,7 +268,7 @@ impl Reconciler {
         let Ok(mut reported) = self.reported.lock() else { return };
         let before = reported.entry((key.clone(), depth)).or_default();
         for note in notes.iter().filter(|note| !before.contains(note)) {
-            tracing::info!(namespace = key.0, set = key.1, reason = note.reason, text = note.text, "told");
+            tracing::info!(namespace = key.0, set = key.1, reason = note.reason, text = note.text, "Event emitted");
             self.events.record(reference(set), note.clone());
         }
         *before = notes;

@@ -75,7 +75,7 @@ mod tests {
         let with_pod = service(Some("10"), json!({ POD_NAME: "db-1" }));
         assert_eq!(selected_pod(&with_pod, Some(&mark("9"))), Some("db-1"));
         assert_eq!(selected_pod(&with_pod, None), Some("db-1"));
-        assert_eq!(selected_pod(&with_pod, Some(&mark("10"))), Some("db-1"), "slices that were made beside it name nobody");
+        assert_eq!(selected_pod(&with_pod, Some(&mark("10"))), Some("db-1"), "slices of the selector's epoch are empty");
         assert_eq!(selected_pod(&with_pod, Some(&mark("11"))), None);
         assert_eq!(selected_pod(&service(None, Value::Null), None), None);
     }

@@ -105,7 +105,7 @@ fn finish(
 ) {
     let outcome = outcome.map_err(|error| {
         reconciler.metrics.reconcile_errors.with_label_values(&[error.object()]).inc();
-        tracing::warn!(namespace = key.0, set = key.1, error = error_chain(&error), "look failed");
+        tracing::warn!(namespace = key.0, set = key.1, error = error_chain(&error), "reconcile failed");
     });
     queue.done(key, depth, Instant::now(), outcome);
 }

@@ -30,7 +30,7 @@ pub(crate) async fn probe(url: &str) -> anyhow::Result<()> {
     match timeout(PROBE_TIMEOUT, request).await {
         Ok(Ok(StatusCode::OK)) => Ok(()),
         Ok(Ok(status)) => bail!("{url} answered {status}"),
-        Ok(Err(error)) => Err(error.context(format!("ask {url}"))),
+        Ok(Err(error)) => Err(error.context(format!("probe {url}"))),
         Err(_) => bail!("{url} did not answer within 5 s"),
     }
 }

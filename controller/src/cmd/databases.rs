@@ -36,9 +36,9 @@ pub(crate) async fn run(args: DatabasesArgs) -> anyhow::Result<()> {
     let metrics = Arc::new(DatabaseMetrics::default());
     let health = Health { election: Arc::clone(&election), metrics: Arc::clone(&metrics) };
     tokio::spawn(http.serve(None, Arc::new(health), stop.clone()));
-    let (leading, mut is_leader) = tokio::sync::watch::channel(false);
+    let (leader_sender, mut is_leader) = tokio::sync::watch::channel(false);
     let candidate = Election::new(clients.acting.clone(), &args.namespace, &args.lease, &args.name);
-    tokio::spawn(candidate.run(leading, election, stop.clone()));
+    tokio::spawn(candidate.run(leader_sender, election, stop.clone()));
     let namespaces: Vec<String> = args.watch_namespaces.into_iter().filter(|name| !name.is_empty()).collect();
     let non_empty = |name: Option<String>| name.filter(|name| !name.is_empty());
     let (secret, key_secret) = (non_empty(args.backup_secret), non_empty(args.backup_key_secret));
@@ -59,7 +59,7 @@ pub(crate) async fn run(args: DatabasesArgs) -> anyhow::Result<()> {
         () = work => {}
         () = shutdown => {}
     }
-    tracing::info!("stops");
+    tracing::info!("shutting down");
     stop.cancel();
     Ok(())
 }

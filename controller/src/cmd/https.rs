@@ -27,7 +27,7 @@ pub(super) async fn serve(service: Arc<dyn Service>, port: u16, http_port: u16, 
     tokio::spawn(health.serve(None, Arc::new(Health(Arc::clone(&serving))), stop.clone()));
     let server = tokio::spawn(port.serve(Some(serving.config()?), service, stop.clone()));
     shutdown_signal()?.await;
-    tracing::info!("stops");
+    tracing::info!("shutting down");
     stop.cancel();
     server.await.context("finish open requests")
 }

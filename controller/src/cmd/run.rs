@@ -80,13 +80,13 @@ pub(crate) async fn run(args: RunArgs) -> anyhow::Result<()> {
     if args.watch_policies {
         tasks.spawn(policy::watch(clients.acting.clone(), Arc::clone(&metrics), stop.clone()));
     }
-    let (leading, is_leader) = tokio::sync::watch::channel(false);
+    let (leader_sender, is_leader) = tokio::sync::watch::channel(false);
     let candidate = Election::new(clients.acting.clone(), &args.namespace, &args.lease, &args.name);
-    tasks.spawn(candidate.run(leading, election, stop.clone()));
+    tasks.spawn(candidate.run(leader_sender, election, stop.clone()));
     tasks.spawn(reconcile(args, clients, events, metrics, is_leader, Arc::clone(&pulses[2]), stop.clone()));
 
     shutdown_signal()?.await;
-    tracing::info!("stops");
+    tracing::info!("shutting down");
     stop.cancel();
     tasks.close();
     let _timed_out = tokio::time::timeout(SHUTDOWN_TIMEOUT, tasks.wait()).await;

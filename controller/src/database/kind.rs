@@ -97,14 +97,14 @@ pub struct DatabaseSpec {
     pub image: Option<String>,
     /// Number of servers: 2n+1 tolerate n failures. 1 tolerates none; 2 keep the data after one failure, but stop accepting
     /// writes unless they have a witness.
-    #[serde(default = "three")]
+    #[serde(default = "default_members")]
     #[schemars(range(min = 1, max = 7))]
     pub members: i32,
     /// Set to {} with `members: 2` to run a small pod on a third node that only votes. Any one of the three may then fail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub witness: Option<WitnessSpec>,
     /// Size of each member's volume. It can only grow, but an increase that no volume has reached can be reverted.
-    #[serde(default = "ten_gib")]
+    #[serde(default = "default_storage")]
     #[schemars(regex(pattern = r"^[0-9]+(Mi|Gi|Ti)$"))]
     #[x_kube(validation = Rule::new("quantity(self).compareTo(quantity('256Mi')) >= 0").message("a server needs at least 256Mi of storage"))]
     pub storage: String,
@@ -116,12 +116,12 @@ pub struct DatabaseSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_class: Option<String>,
     /// CPU request of each member: "2", "500m".
-    #[serde(default = "one")]
+    #[serde(default = "default_cpu")]
     #[schemars(regex(pattern = r"^([0-9]+m|[0-9]+(\.[0-9]{1,3})?)$"))]
     #[x_kube(validation = Rule::new("quantity(self).isGreaterThan(quantity('0'))").message("a server needs at least cpu: 100m"))]
     pub cpu: String,
     /// Memory of each server. Cache sizes and the connection limit are derived from it.
-    #[serde(default = "two_gib")]
+    #[serde(default = "default_memory")]
     #[schemars(regex(pattern = r"^[0-9]+(Mi|Gi)$"))]
     #[x_kube(validation = Rule::new("quantity(self).compareTo(quantity('512Mi')) >= 0").message("a server needs at least 512Mi of memory"))]
     pub memory: String,
@@ -145,10 +145,10 @@ pub struct DatabaseSpec {
     ))]
     pub restarts: Option<String>,
     /// Set to false to stop all servers cleanly. The data is retained.
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     pub running: bool,
     /// Whether deleting this object is refused. The volumes outlive it in any case.
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     pub protected: bool,
     /// Backup configuration. Default: the installation's backup repository, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -180,7 +180,7 @@ pub struct DatabaseSpec {
     /// Merged into the pod template: {spec: {tolerations: […]}, metadata: {annotations: {…}}}. Users who cannot create pods in
     /// the namespace may only set scheduling fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "anything")]
+    #[schemars(schema_with = "free_form_object")]
     pub pod: Option<Value>,
 }
 
@@ -399,27 +399,27 @@ pub struct Condition {
     pub last_transition_time: String,
 }
 
-fn three() -> i32 {
+fn default_members() -> i32 {
     3
 }
 
-fn ten_gib() -> String {
+fn default_storage() -> String {
     "10Gi".to_owned()
 }
 
-fn one() -> String {
+fn default_cpu() -> String {
     "1".to_owned()
 }
 
-fn two_gib() -> String {
+fn default_memory() -> String {
     "2Gi".to_owned()
 }
 
-fn yes() -> bool {
+fn default_true() -> bool {
     true
 }
 
-fn anything(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+fn free_form_object(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
     schemars::json_schema!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true })
 }
 

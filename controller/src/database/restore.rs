@@ -205,21 +205,23 @@ fn time_part(request: &str) -> &str {
 
 /// Selects pods as `regentctl restore` does: a member that retains pre-restore data, or else the one that takes backups.
 fn select_pods(observed: &ObservedState, target: &RestoreAction) -> Vec<String> {
-    let report = |matches: fn(&RestoreReport) -> bool| {
+    let pods_where = |matches: fn(&RestoreReport) -> bool| {
         observed.restores.iter().filter(move |(_, report)| matches(report)).map(|(pod, _)| pod.clone())
     };
     let view = observed.view.as_ref();
     match target {
-        RestoreAction::Done => report(|report| report.kept).collect(),
+        RestoreAction::Done => pods_where(|report| report.kept).collect(),
         RestoreAction::Undo => {
             let holder = view.and_then(|view| view.members.iter().find(|member| Some(member.id) == view.kept_by));
-            report(|report| report.running().is_some())
+            pods_where(|report| report.running().is_some())
                 .next()
                 .or_else(|| holder.map(|holder| holder.name.clone()))
                 .into_iter()
                 .collect()
         }
-        _ => report(|report| report.kept).next().or_else(|| view.and_then(backup_pod).map(str::to_owned)).into_iter().collect(),
+        _ => {
+            pods_where(|report| report.kept).next().or_else(|| view.and_then(backup_pod).map(str::to_owned)).into_iter().collect()
+        }
     }
 }
 
@@ -283,7 +285,7 @@ mod tests {
         let mut database = database(json!({ "engine": "postgres" }));
         let mut observed = healthy(&database);
         let at = "2026-11-21T10:00:00Z";
-        assert!(submit(&mut database, &observed, at).0.is_empty(), "a manifest that is applied anew is no wish");
+        assert!(submit(&mut database, &observed, at).0.is_empty(), "a reapplied manifest is not a request");
         database.status = Some(DatabaseStatus::default());
         let (steps, record) = submit(&mut database, &observed, at);
         assert_eq!(steps, [("shop-2".to_owned(), RestoreAction::At(at.to_owned()))]);
@@ -297,7 +299,7 @@ mod tests {
         observed.restores.clear();
         for another in ["undo", "latest"] {
             let (steps, unknown) = submit(&mut database, &observed, another);
-            assert!(steps.is_empty() && !unknown.over && unknown.by == "shop-2", "it may be at it: {unknown:?}");
+            assert!(steps.is_empty() && !unknown.over && unknown.by == "shop-2", "the restore may be running: {unknown:?}");
         }
         let status = RestoreStatus { wish: format!("what was committed up to {at}"), over: true, ..RestoreStatus::default() };
         observed.restores = [("shop-2".to_owned(), RestoreReport { status: Some(status), kept: true })].into();
@@ -316,7 +318,10 @@ mod tests {
         );
         database.status =
             Some(DatabaseStatus { restore: Some(submit(&mut database, &observed, "latest").1), ..DatabaseStatus::default() });
-        assert!(submit(&mut database, &observed, "done").0.is_empty(), "the word of an earlier restore ends no later one");
+        assert!(
+            submit(&mut database, &observed, "done").0.is_empty(),
+            "an earlier confirmation does not apply to a later restore"
+        );
         assert_eq!(
             [next_annotation(&database, "done"), next_annotation(&database, "undo")],
             ["regent.dev/restore=done/2", "regent.dev/restore=undo"]
@@ -342,7 +347,7 @@ mod tests {
         assert!(track(started.clone(), &report("2", true)).says.contains("check the data"));
         assert!(track(started, &report("3", true)).says.contains("another restore"));
         let on_old_agent = BroughtBack { by: "shop-2".to_owned(), ..BroughtBack::default() };
-        assert!(track(on_old_agent, &report("", true)).over, "an older agent names none");
+        assert!(track(on_old_agent, &report("", true)).over, "an older agent reports no restore ID");
     }
 
     #[test]
@@ -382,11 +387,11 @@ mod tests {
             database.metadata.annotations = Some([(RESTORE.to_owned(), value.to_owned())].into());
         };
         annotate(&mut database, "2026-11-21T08:00:00Z");
-        assert_eq!([reconcile(&mut database), reconcile(&mut database)], [0, 0], "it was made with both");
+        assert_eq!([reconcile(&mut database), reconcile(&mut database)], [0, 0], "both values were set at creation");
         database.spec.restore_to = Some("2026-11-21T10:00:00Z".to_owned());
         assert_eq!([reconcile(&mut database), reconcile(&mut database)], [1, 0]);
         annotate(&mut database, "2026-11-21T09:00:00Z");
-        assert_eq!([reconcile(&mut database), reconcile(&mut database)], [1, 0], "and the field is not asked for again");
+        assert_eq!([reconcile(&mut database), reconcile(&mut database)], [1, 0], "the field's request is not repeated");
         database.spec.restore_to = Some("latest".to_owned());
         assert_eq!([reconcile(&mut database), reconcile(&mut database)], [0, 0], "an old manifest");
     }

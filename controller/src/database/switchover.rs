@@ -163,7 +163,7 @@ mod tests {
             database.metadata.annotations = Some([(SWITCHOVER.to_owned(), value.to_owned())].into());
             step(database, &observed, START)
         };
-        assert_eq!(submit(&mut database, "shop-1").0, None, "a manifest that is applied anew is no wish");
+        assert_eq!(submit(&mut database, "shop-1").0, None, "a reapplied manifest is not a request");
         database.status = Some(DatabaseStatus::default());
         let (planned, status) = submit(&mut database, "shop-1/2");
         assert_eq!(planned, Some(Step::HandOver { pod: "shop-0".to_owned(), to: Some("shop-1".to_owned()) }));

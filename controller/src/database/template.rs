@@ -411,7 +411,7 @@ mod tests {
                 let mut body = render_set(spec, version);
                 body["metadata"]["uid"] = json!("u");
                 let set: StatefulSet = serde_json::from_value(body).unwrap();
-                let blueprint = Blueprint::of(&set, KNOWN).unwrap().expect("it asks for injection");
+                let blueprint = Blueprint::of(&set, KNOWN).unwrap().expect("injection is enabled");
                 assert_eq!((blueprint.cluster.as_str(), blueprint.replicas, blueprint.service), ("shop", 3, None));
                 assert_eq!(blueprint.warnings, Vec::<String>::new());
             }
@@ -442,7 +442,7 @@ mod tests {
         };
         let (base, scaled) = (json!({ "engine": "mysql" }), json!({ "engine": "mysql", "members": 5, "protected": false }));
         let first = hash(base.clone(), "8.4");
-        assert_eq!(hash(json!({ "engine": "mysql", "protected": false }), "8.4"), first, "nothing of it is in them");
+        assert_eq!(hash(json!({ "engine": "mysql", "protected": false }), "8.4"), first, "the field does not affect the pods");
         assert!(first != hash(scaled.clone(), "8.4") && same_pods(&first, &hash(scaled, "8.4")));
         assert!(!same_pods(&first, &hash(base, "9.7")) && !same_pods("generation 4 by 0.1.0", &first));
     }

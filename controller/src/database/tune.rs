@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(
             tune("2", "16Gi", json!({}), Some(&CurrentTuning { settings: new.clone(), ..old })),
             new,
-            "who has them keeps them"
+            "existing values are kept"
         );
     }
 

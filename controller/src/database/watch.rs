@@ -85,6 +85,6 @@ async fn on_change(database: Arc<Database>, context: Arc<ReconcileContext>) -> R
 }
 
 fn on_error(database: Arc<Database>, error: &ReconcileError, _: Arc<ReconcileContext>) -> Action {
-    tracing::warn!(%error, database = database.name_any(), namespace = database.namespace(), "a look failed");
+    tracing::warn!(%error, database = database.name_any(), namespace = database.namespace(), "reconcile failed");
     Action::requeue(RETRY_DELAY)
 }

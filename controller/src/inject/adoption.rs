@@ -88,7 +88,7 @@ mod tests {
         };
         let refused = |old: Value, new: Value| replica_refusal(&json!({ "oldObject": old, "object": new })).is_some();
         assert!(refused(set(false, "", 3), set(true, "adopt", 3)) && !refused(set(false, "", 1), set(true, "adopt", 1)));
-        assert!(!refused(set(true, "adopt", 1), set(true, "adopt", 3)), "it is a cluster by now");
+        assert!(!refused(set(true, "adopt", 1), set(true, "adopt", 3)), "the adoption is complete");
         assert!(
             refused(set(true, "adopt", 3), set(true, "return", 3)) && !refused(set(true, "adopt", 1), set(true, "return", 1))
         );

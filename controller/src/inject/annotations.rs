@@ -14,10 +14,10 @@ use crate::names;
 /// Which port of the primary's pod the slice names.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum SlicePort {
-    /// The database itself: no hop more.
+    /// The database server, without an extra hop.
     #[default]
     Database,
-    /// The router beside it: a connection that still comes to the old pod is passed on.
+    /// The pod's router, which forwards connections that still reach a former primary.
     Router,
 }
 

@@ -39,7 +39,7 @@ pub(super) fn backup(object: &Value) -> Value {
 /// The decoded entries of an account's Secret.
 pub(super) fn connection(object: &Value) -> Result<Value, Problem> {
     let secret: Secret = serde_json::from_value(object.clone())
-        .map_err(|error| Problem::new(StatusCode::BAD_GATEWAY, &format!("read the Secret: {error}"), "ask again"))?;
+        .map_err(|error| Problem::new(StatusCode::BAD_GATEWAY, &format!("read the Secret: {error}"), "retry the request"))?;
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     // Omits the pending password, which the server may not accept yet.
     let entries = secret.data.unwrap_or_default().into_iter().filter(|(key, _)| key != NEXT_PASSWORD);

@@ -165,7 +165,7 @@ mod tests {
         });
         let mut older = spec;
         use_backup_version(&mut older, "shop", &[serde_json::from_value(backup).unwrap()], Some(at));
-        assert_eq!(older["version"], "8.0", "it was made before an upgrade");
+        assert_eq!(older["version"], "8.0", "the backup predates an upgrade");
         let local = restore_spec(&old, &id("prod", "shop"), &id("prod", "copy"), Some(at)).unwrap();
         assert_eq!((&local["backup"]["secret"], &local["version"]), (&json!("keys"), &Value::Null));
         assert_eq!(local["from"], json!({ "database": "shop", "at": "2026-11-21T10:00:00Z" }));
@@ -175,7 +175,7 @@ mod tests {
         assert_eq!(
             (&copy["from"], &copy["backup"]),
             (&json!({ "database": "shop" }), &Value::Null),
-            "whose keys are not the caller's"
+            "the repository's keys do not belong to the caller"
         );
         assert!(parse_time(&json!("yesterday&x=1")).is_err());
         assert!(restore_spec(&json!({ "spec": {} }), &id("a", "b"), &id("a", "c"), None).is_err());

@@ -51,7 +51,7 @@ pub enum CertificateError {
     Crypto(#[from] rcgen::Error),
     #[error("cannot create a certificate: {0}")]
     Time(#[from] jiff::Error),
-    #[error("the certificate that was just made cannot be read back")]
+    #[error("cannot parse the newly issued certificate")]
     Unreadable,
 }
 

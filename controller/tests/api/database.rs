@@ -29,11 +29,11 @@ pub(crate) async fn world_with_crds() -> Option<World> {
         match crds.create(&PostParams::default(), &crd).await {
             Ok(_) => {}
             Err(kube::Error::Api(status)) if status.code == 409 => {}
-            Err(error) => panic!("the kind is not taken: {error}"),
+            Err(error) => panic!("the CRD was rejected: {error}"),
         }
     }
     let (databases, backups) = (world.api::<Database>(), world.api::<Backup>());
-    until("the kinds are served", async || {
+    until("the CRDs are served", async || {
         databases.list(&Default::default()).await.ok().zip(backups.list(&Default::default()).await.ok())
     })
     .await;
@@ -68,7 +68,7 @@ async fn database_object_creates_its_resources_and_reports_status() {
     assert_eq!(
         (shop.spec.members, shop.spec.storage.as_str(), shop.spec.protected),
         (3, "10Gi", true),
-        "the server fills in what is not said"
+        "the API server applies defaults"
     );
     reconcile(&world.client, &shop, NO_AGENT).await.unwrap();
     let set = world.api::<StatefulSet>().get("shop").await.unwrap();
@@ -97,7 +97,7 @@ async fn database_object_creates_its_resources_and_reports_status() {
     let message = &status.says;
     assert!(
         message.starts_with("make volume data-shop-0 larger: ") && !message.contains('\n'),
-        "no class lets it grow: {message}"
+        "no StorageClass allows expansion: {message}"
     );
 }
 
@@ -288,7 +288,7 @@ fn chart_crds_match_the_generated_ones() {
         std::fs::write(path, &wanted).unwrap();
     }
     let found = std::fs::read_to_string(path).unwrap();
-    assert_eq!(found, wanted, "write it anew by REGENT_UPDATE_KINDS=1, and look at the difference");
+    assert_eq!(found, wanted, "regenerate it with REGENT_UPDATE_KINDS=1, and review the diff");
 }
 
 /// It would mount that cluster's Secret, and its requests would go to that cluster's agents.

@@ -25,7 +25,8 @@ async fn an_editor_reaches_only_databases_of_the_namespace_and_only_as_operator(
     let (stop, ns) = (CancellationToken::new(), &world.namespace);
     let port = serve(Gateway::new(Client::try_from(config().await).unwrap(), anonymous().await, Vec::new()), stop.clone()).await;
     let (editor, visible) = (ApiClient { port, token: token(&world).await }, json!({ "all": false, "namespaces": [ns] }));
-    until("the rights are in force", async || (editor.call("GET", "/api/namespaces", "").await.1 == visible).then_some(())).await;
+    until("the permissions take effect", async || (editor.call("GET", "/api/namespaces", "").await.1 == visible).then_some(()))
+        .await;
 
     for (method, path, expected) in [
         ("GET", format!("{ns}/shop/members"), 200),

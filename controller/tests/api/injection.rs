@@ -188,7 +188,7 @@ async fn a_template_whose_pods_would_be_refused_never_reaches_a_running_database
     // Like a rollback to a revision without Regent.
     let without = Patch::Merge(json!({ "spec": { "template": { "metadata": { "labels": { "regent.dev/inject": null } } } } }));
     let dry = PatchParams { dry_run: true, ..PatchParams::default() };
-    sets.patch("db", &dry, &without).await.expect("nobody has founded the cluster");
+    sets.patch("db", &dry, &without).await.expect("the cluster is not bootstrapped");
     let labels = json!({ names::MANAGED_BY: names::REGENT, names::CLUSTER: "db" });
     let record = json!({ "metadata": { "name": "db-regent", "labels": labels }, "data": { "founded": "n-1" } });
     world.api::<ConfigMap>().create(&PostParams::default(), &from(record)).await.unwrap();
@@ -228,7 +228,7 @@ async fn adding_the_inject_label_is_refused_while_an_object_name_conflicts() {
     let refused = sets.patch("db", &params, &opt_in).await.unwrap_err().to_string();
     assert!(refused.contains("Service db-primary was not created by Regent"), "{refused}");
     world.api::<Service>().delete("db-primary", &DeleteParams::default()).await.unwrap();
-    sets.patch("db", &params, &opt_in).await.expect("nothing is in the way");
+    sets.patch("db", &params, &opt_in).await.expect("nothing conflicts");
     stop_webhook(&world, &hook).await;
 }
 
@@ -243,7 +243,7 @@ async fn new_stateful_set_cannot_adopt_unmanaged_database_pods() {
     let mut next = set("db");
     next["metadata"]["name"] = json!("next");
     let dry = PostParams { dry_run: true, ..PostParams::default() };
-    world.api::<StatefulSet>().create(&dry, &from(next.clone())).await.expect("what runs is injected");
+    world.api::<StatefulSet>().create(&dry, &from(next.clone())).await.expect("the running pods are already injected");
     orphan["metadata"]["name"] = json!("db-1");
     orphan["metadata"]["labels"].as_object_mut().unwrap().remove("regent.dev/inject");
     world.api::<Pod>().create(&PostParams::default(), &from(orphan)).await.unwrap();

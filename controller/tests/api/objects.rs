@@ -82,7 +82,7 @@ async fn stateful_set_gets_its_objects_and_reconciling_is_idempotent() {
     let keys: Vec<&str> = data.keys().map(String::as_str).collect();
     assert_eq!(keys, ["admin", "application", "ca.crt", "ca.key", "proxy-token", "replication", "token"]);
     let record: ConfigMap = world.api().get("db-regent").await.unwrap();
-    assert_eq!(record.data.unwrap()["ca.crt"].as_bytes(), data["ca.crt"].0, "agents are known before their first word");
+    assert_eq!(record.data.unwrap()["ca.crt"].as_bytes(), data["ca.crt"].0, "the CA is published before any agent starts");
     // The volumes outlive the StatefulSet, so their passwords must too.
     assert!(secret.metadata.owner_references.is_none());
 }
@@ -195,7 +195,7 @@ async fn nonzero_start_ordinal_is_refused_until_the_cluster_is_bootstrapped() {
     world.api::<StatefulSet>().patch("db", &PatchParams::default(), &start(1)).await.unwrap();
     world.api::<Service>().delete("db-peers", &DeleteParams::default()).await.unwrap();
     reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
-    assert!(world.service("db-peers").await.is_some(), "a founded cluster goes on without its first member");
+    assert!(world.service("db-peers").await.is_some(), "a bootstrapped cluster does not need its first member");
 }
 
 #[tokio::test]
@@ -248,7 +248,7 @@ async fn existing_secret_and_claimed_bootstrap_record_are_not_overwritten() {
     assert!(message.contains("from a backup") && message.contains("pod db-0"), "{message}");
     world.api::<Pod>().delete("db-0", &DeleteParams::default().grace_period(0)).await.unwrap();
     reconciler.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
-    world.api::<Secret>().get("db-regent").await.expect("nobody has the old one, and the servers take the new one's passwords");
+    world.api::<Secret>().get("db-regent").await.expect("the Secret is recreated when no pod has the old one");
     world.event("db", "SecretRenewed").await;
 }
 
@@ -267,7 +267,7 @@ async fn bootstrap_record_follows_volume_retention_and_the_secret_is_always_kept
         let record: ConfigMap = world.api().get("db-regent").await.unwrap();
         assert_eq!(record.metadata.owner_references.is_some_and(|owners| !owners.is_empty()), owned, "{when}");
         let secret: Secret = world.api().get("db-regent").await.unwrap();
-        assert_eq!(secret.metadata.owner_references, None, "the record is made anew, passwords never are");
+        assert_eq!(secret.metadata.owner_references, None, "the ConfigMap is recreated, but passwords are not");
     }
 }
 
@@ -314,7 +314,7 @@ async fn orphans_that_cannot_be_adopted_are_reported_and_do_not_block_reconcilin
     world.api::<EndpointSlice>().patch("db-primary-v4", &PatchParams::default(), &orphan).await.unwrap();
     world.api::<Service>().delete("db-routers", &DeleteParams::default()).await.unwrap();
     world.reconciler_without_delete().await.reconcile(&world.key("db"), Depth::Objects).await.unwrap();
-    assert!(world.service("db-routers").await.is_some(), "the look came to its end");
+    assert!(world.service("db-routers").await.is_some(), "the reconcile completed");
     let message = world.event("db", "Orphans").await;
     assert!(message.contains("Service db-primary") && !message.contains("db-routers"), "{message}");
 }

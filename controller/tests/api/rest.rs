@@ -86,7 +86,7 @@ async fn only_authorized_callers_can_manage_databases_over_http() {
     let port = serve(Rest::new(anonymous().await), stop.clone()).await;
     let (user, ns) = (ApiClient { port, token: token(&world).await }, &world.namespace);
     let (list, item) = ("/api/v1/databases", format!("/api/v1/databases/{ns}/shop"));
-    until("the rights are in force", async || {
+    until("the permissions take effect", async || {
         (user.call("GET", &format!("{list}?namespace={ns}"), "").await.0 == 200).then_some(())
     })
     .await;
@@ -100,7 +100,7 @@ async fn only_authorized_callers_can_manage_databases_over_http() {
     assert_eq!(user.call("GET", &item, "").await.0, 404, "a dry run creates nothing");
     let (status, created) = user.call("POST", list, &spec).await;
     assert_eq!((status, &created["members"], &created["name"]), (201, &json!(3), &json!("shop")), "{created}");
-    assert_eq!(user.call("POST", list, &spec).await.0, 200, "sent twice, made once");
+    assert_eq!(user.call("POST", list, &spec).await.0, 200, "a repeated create is idempotent");
     for (body, expected, text) in [
         (json!({ "namespace": ns, "name": "shop", "engine": "mysql" }).to_string(), 409, "a different spec"),
         (json!({ "namespace": ns, "name": "b", "engine": "oracle" }).to_string(), 422, "spec.engine"),
@@ -133,7 +133,7 @@ async fn only_authorized_callers_can_manage_databases_over_http() {
     let (_, backups) = user.call("GET", &format!("{item}/backups"), "").await;
     assert_eq!(backups["items"][0]["name"], "now");
     let snapshot = json!({ "name": "now", "method": "snapshot" });
-    assert_eq!(user.call("POST", &format!("{item}/backups"), snapshot).await.0, 409, "a copy is no snapshot");
+    assert_eq!(user.call("POST", &format!("{item}/backups"), snapshot).await.0, 409, "the name is taken by a base backup");
     for subresource in ["backups", "switchover"] {
         assert_eq!(user.call("POST", &format!("{item}/{subresource}"), json!({ "too": "shop-1" })).await.0, 400, "{subresource}");
     }

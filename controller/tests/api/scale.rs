@@ -107,14 +107,14 @@ async fn members_are_removed_one_at_a_time_after_a_scale_down() {
     };
     publish_ca(None).await;
     reconciler.reconcile(&key, Depth::Janitor).await.unwrap();
-    assert_eq!(world.role_of("db-1").await, "replica", "older agents have not said who signed for them");
+    assert_eq!(world.role_of("db-1").await, "replica", "older agents publish no CA");
     publish_ca(Some(&identity().1)).await;
     let requests = agents.requests.load(Ordering::Relaxed);
     reconciler.reconcile(&key, Depth::Janitor).await.unwrap();
     assert_eq!(
         agents.requests.load(Ordering::Relaxed),
         requests,
-        "another CA has signed for whoever answers: nothing is said to him"
+        "no request goes to an agent with a certificate from another CA"
     );
     publish_ca(Some(&ca)).await;
     let evictable = async || {
@@ -126,7 +126,7 @@ async fn members_are_removed_one_at_a_time_after_a_scale_down() {
     reconciler.reconcile(&key, Depth::Janitor).await.unwrap();
     assert_eq!(evictable().await, Some(IntOrString::Int(0)));
     reconciler.reconcile(&key, Depth::Objects).await.unwrap();
-    assert_eq!(evictable().await, Some(IntOrString::Int(0)), "the next deep look leaves it");
+    assert_eq!(evictable().await, Some(IntOrString::Int(0)), "the next full reconcile keeps the budget");
     *agents.members.lock().unwrap() = vec![1, 2, 3, 4, 5];
     reconciler.reconcile(&key, Depth::Janitor).await.unwrap();
     assert_eq!(evictable().await, Some(IntOrString::Int(1)));
@@ -183,7 +183,7 @@ async fn token_is_sent_only_to_agents_verified_by_the_cluster_ca() {
     }
     let refused = remove(host, number, &Trust::of(None), 4, tokens()).await.unwrap_err().to_string();
     assert!(refused.contains("API token was not sent"), "{refused}");
-    assert_eq!(agents.requests.load(Ordering::Relaxed), 0, "nothing was said");
+    assert_eq!(agents.requests.load(Ordering::Relaxed), 0, "no request was sent");
     let trust = Trust::from_pem(Some(&ca));
     assert!(remove(host, number, &trust, 4, ["first".to_owned()]).await.is_err());
     remove(host, number, &trust, 4, tokens()).await.unwrap();

@@ -164,7 +164,7 @@ impl World {
         config.auth_info.impersonate = Some(self.namespace.clone());
         let client = Clients::new(config).unwrap().acting;
         let services: Api<Service> = Api::namespaced(client.clone(), &self.namespace);
-        until("the rights are in force", async || services.list(&ListParams::default()).await.ok()).await;
+        until("the permissions take effect", async || services.list(&ListParams::default()).await.ok()).await;
         Reconciler::new(client, self.events.clone(), Arc::clone(&self.metrics), Tokens::new(KEY), 9)
     }
 

@@ -18,15 +18,15 @@ async fn a_new_stateful_set_a_deleted_service_and_a_dead_pod_are_noticed() {
     let running = run(Arc::new(world.reconciler()), world.clients.clone(), scope, Arc::clone(&heartbeat), stop.clone());
     let running = tokio::spawn(running);
     let owner = world.create_set(set("db")).await;
-    until("the Service is made", async || world.service("db-primary").await).await;
-    until("the slice is made", async || {
+    until("the Service is created", async || world.service("db-primary").await).await;
+    until("the slice is created", async || {
         world.api::<k8s_openapi::api::discovery::v1::EndpointSlice>().get_opt("db-primary-v4").await.unwrap()
     })
     .await;
     // The slice is written before the Service of the replicas.
-    let before = until("the replicas' Service is made", async || world.service("db-replicas").await).await.metadata.uid;
+    let before = until("the replicas' Service is created", async || world.service("db-replicas").await).await.metadata.uid;
     world.api::<Service>().delete("db-replicas", &DeleteParams::default()).await.unwrap();
-    until("the Service is made again", async || {
+    until("the Service is recreated", async || {
         world.service("db-replicas").await.filter(|service| service.metadata.uid != before)
     })
     .await;

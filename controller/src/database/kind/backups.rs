@@ -89,7 +89,7 @@ pub struct Snapshots {
     #[schemars(regex(pattern = r"^[1-9][0-9]{0,3}[mhd]$"))]
     pub every: String,
     /// Number of verified snapshots to retain.
-    #[serde(default = "seven")]
+    #[serde(default = "default_snapshot_count")]
     #[schemars(range(min = 1, max = 1000))]
     pub keep: i32,
     /// VolumeSnapshotClass. Default: the default one of the volume's driver.
@@ -129,6 +129,6 @@ pub struct Origin {
     pub key_secret: Option<String>,
 }
 
-fn seven() -> i32 {
+fn default_snapshot_count() -> i32 {
     7
 }

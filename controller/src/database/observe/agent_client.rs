@@ -66,9 +66,9 @@ impl AgentClient {
                 Err(AgentError::Refused { status: StatusCode::NOT_FOUND, .. }) => Some(restore::RestoreReport::never_requested()),
                 report => report.ok(),
             };
-            let replies = status.is_some() || backups.is_ok();
+            let is_reachable = status.is_some() || backups.is_ok();
             let report = restore::RestoreReport { status, kept: backups.is_ok_and(|backups| backups.kept) };
-            replies.then(|| (pod.clone(), report))
+            is_reachable.then(|| (pod.clone(), report))
         });
         join_all(replies).await.into_iter().flatten().collect()
     }

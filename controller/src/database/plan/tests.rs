@@ -181,7 +181,7 @@ fn volumes_grow_before_anything_else_is_done() {
     assert_eq!(plan.steps[0], Step::Grow { claim: "data-shop-0".to_owned(), to: "20Gi".to_owned() });
     let Some(Step::Apply(set)) = plan.steps.last() else { panic!("{plan:?}") };
     let template = &set.body["spec"]["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"];
-    assert_eq!(template, "10Gi", "Kubernetes refuses a StatefulSet that says anything else than before");
+    assert_eq!(template, "10Gi", "this part of a StatefulSet is immutable");
 }
 
 #[test]
@@ -246,13 +246,13 @@ fn rollout_stops_at_the_first_pod_that_does_not_recover() {
     let partition = |observed: &ObservedState| rollout::partition(&database, observed, &hash, NOW);
     assert_eq!(partition(&observed), 0);
     observed.set.as_mut().unwrap().made_of.clear();
-    assert_eq!(partition(&observed), 2, "the last pod tries it");
+    assert_eq!(partition(&observed), 2, "the last pod is the canary");
     observed.set.as_mut().unwrap().made_of.clone_from(&hash);
     observed.renewed = [2].into();
     observed.view.as_mut().unwrap().members[2].state = "stopped".to_owned();
     assert_eq!(partition(&observed), 2, "its server does not start");
     observed.view.as_mut().unwrap().members[2].state = "streaming".to_owned();
-    assert_eq!(partition(&observed), 1, "now the next one");
+    assert_eq!(partition(&observed), 1, "the next pod is updated");
 }
 
 #[test]
@@ -347,11 +347,15 @@ fn rollout_waits_while_another_member_lacks_data_unless_forced() {
     let view = observed.view.as_mut().unwrap();
     (view.primary, view.members[0].state, view.members[1].state) = (Some(2), "stopped".to_owned(), "running".to_owned());
     observed.set.as_mut().unwrap().made_of.clear();
-    assert_eq!(rollout::partition(&database, &observed, &hash, NOW), 3, "it does not begin");
+    assert_eq!(rollout::partition(&database, &observed, &hash, NOW), 3, "the rollout does not start");
     observed.set = Some(ObservedSet { made_of: hash.clone(), partition: 2, rolled_out: false, ..observed.set.unwrap() });
     observed.renewed = [2].into();
     let waiting = plan(&database, &observed, NOW);
-    assert_eq!((reason(&waiting, "Settled").as_str(), waiting.steps), ("False WaitsForCopies", vec![]), "nor go on");
+    assert_eq!(
+        (reason(&waiting, "Settled").as_str(), waiting.steps),
+        ("False WaitsForCopies", vec![]),
+        "the rollout does not continue"
+    );
     assert!(waiting.status.says.starts_with("shop-1 is replaced when shop-0 has caught up"), "{}", waiting.status.says);
     database.metadata.annotations = Some([(rollout::FORCE_REPLACE.to_owned(), "4".to_owned())].into());
     assert_eq!(rollout::partition(&database, &observed, &hash, NOW), 1);

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase")]
 pub struct ProxySpec {
     /// Number of proxy pods.
-    #[serde(default = "two")]
+    #[serde(default = "default_replicas")]
     #[schemars(range(min = 1, max = 16))]
     pub replicas: i32,
     /// Regent image with its tag. Default: that of the installation, so an upgrade of Regent replaces the proxies.
@@ -68,6 +68,6 @@ pub struct ProxyStatus {
     pub ready: i64,
 }
 
-fn two() -> i32 {
+fn default_replicas() -> i32 {
     2
 }

@@ -186,7 +186,7 @@ mod tests {
             Some(BackupState { at: "2026-11-21T02:00:00Z".to_owned(), version: "8.4.9".to_owned(), ..BackupState::default() });
         let version =
             |from: &Origin, backup| resolve(&new, from, &shop, backup, &[older.clone(), later.clone()]).unwrap().version;
-        assert_eq!(version(&by_backup, Some(&backup)), "8.0", "it was made before an upgrade");
+        assert_eq!(version(&by_backup, Some(&backup)), "8.0", "the backup predates an upgrade");
         assert_eq!([from("2026-11-20T10:00:00Z"), from("2026-11-21T10:00:00Z")].map(|from| version(&from, None)), ["8.0", "8.4"]);
         let replaced = |backup: &Backup| {
             let status = backup.status.clone().map(|status| BackupState { founding: "4f0c".to_owned(), ..status });

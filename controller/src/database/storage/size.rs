@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(desired(&database(Some("100Gi")), &growing), 13 * GIB, "one step at a time");
         let mut mistyped = observed(20, 90);
         mistyped.claims[0].wanted = 200 * GIB;
-        assert_eq!(desired(&database(Some("500Gi")), &mistyped), 20 * GIB, "nobody has grown to that");
+        assert_eq!(desired(&database(Some("500Gi")), &mistyped), 20 * GIB, "no volume has reached that size");
         assert_eq!([quantity(13 * GIB), quantity(1500 * MIB)], ["13Gi", "1500Mi"]);
     }
 
@@ -134,7 +134,7 @@ mod tests {
             Database::new("shop", serde_json::from_value(json!({ "engine": "mysql", "storageLimit": "100Gi" })).unwrap());
         let mut observed = observed(40, 0);
         observed.claims[0] = Claim { wanted: 50 * GIB, has: 50 * GIB, ..observed.claims[0].clone() };
-        assert_eq!(desired(&database, &observed), 63 * GIB, "some file systems always tell less than their claim has");
+        assert_eq!(desired(&database, &observed), 63 * GIB, "some file systems always report less than the claim's size");
         observed.claims[0].has_lately = true;
         assert_eq!(desired(&database, &observed), 50 * GIB);
         // A file system keeps some of its volume for itself.

@@ -133,7 +133,7 @@ fn upgrade_does_not_advance_without_a_primary() {
     confirm(&mut database);
     database.spec.running = true;
     reconcile(&mut database, &mut observed, NOW);
-    assert_eq!(rollout(&observed).0, "8.4", "nobody serves yet");
+    assert_eq!(rollout(&observed).0, "8.4", "there is no primary yet");
 }
 
 #[test]
@@ -157,5 +157,5 @@ fn a_version_whose_servers_never_ran_can_be_corrected() {
     database.status = Some(super::super::kind::DatabaseStatus { data_version: Some(String::new()), ..Default::default() });
     assert_eq!(plan(&database, &observed, NOW).status.version, "9.7");
     observed.trouble = None;
-    assert_eq!(reason(&plan(&database, &observed, NOW), "Settled"), "False VersionTooLow", "they may have run unseen");
+    assert_eq!(reason(&plan(&database, &observed, NOW), "Settled"), "False VersionTooLow", "the servers may have run unobserved");
 }

@@ -82,7 +82,7 @@ fn archiver_has_no_service_account_token_even_with_automount() {
             mounts.filter(|mount| mount["mountPath"] == path).map(|mount| mount["name"].clone()).collect()
         };
         assert_eq!(token_volumes("regent-archive"), ["regent-bin"], "{automount}");
-        assert_eq!(token_volumes("regent-restore"), ["regent-token"], "it asks who founds");
+        assert_eq!(token_volumes("regent-restore"), ["regent-token"], "it looks up the bootstrap member");
     }
 }
 
@@ -106,7 +106,7 @@ fn bootstrap_from_a_backup_runs_before_the_agent() {
     let command: Vec<&str> = restore["command"].as_array().unwrap().iter().map(|word| word.as_str().unwrap()).collect();
     assert_eq!(command[..command.len() - 1].join(" "), expected);
     assert_eq!(command.last(), Some(&"2026-11-21 10:00:00+01"));
-    assert!(restore["restartPolicy"].is_null(), "it ends");
+    assert!(restore["restartPolicy"].is_null(), "the restore container runs to completion");
 }
 
 #[test]

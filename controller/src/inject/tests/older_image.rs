@@ -37,11 +37,7 @@ fn older_binaries_are_mounted_in_every_container_that_starts_a_server() {
     let live = serde_json::from_value(after).unwrap();
     let verifier = verifier_pod(&live, "0a", &json!({})).unwrap();
     let (inits, check) = (&verifier["spec"]["initContainers"], &verifier["spec"]["containers"][0]);
-    assert_eq!(
-        [&inits[0]["name"], &inits[1]["image"]],
-        ["regent-install", "postgres:17"],
-        "copies of volumes are tried out by them, too"
-    );
+    assert_eq!([&inits[0]["name"], &inits[1]["image"]], ["regent-install", "postgres:17"], "snapshot verification uses them too");
     assert!(has_mount(check) && inits[1]["resources"] == check["resources"]);
 }
 

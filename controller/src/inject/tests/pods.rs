@@ -265,7 +265,7 @@ fn agent_dir_is_masked_wherever_the_whole_volume_is_mounted() {
     assert!(injection.warnings.iter().any(|text| text.contains("'tar' runs as the database's user")), "{:?}", injection.warnings);
     let raft = json!({ "name": "regent-raft", "persistentVolumeClaim": { "claimName": "raft-db-0" } });
     before["spec"]["volumes"].as_array_mut().unwrap().push(raft);
-    assert!(hidden(&before).is_empty(), "it lies elsewhere");
+    assert!(hidden(&before).is_empty(), "the path is elsewhere");
 }
 
 #[test]
@@ -557,7 +557,7 @@ fn regent_managed_arguments_go_only_to_the_adopted_server() {
     for (image, mount, args) in table {
         let mut before = pod(image, mount);
         before["spec"]["containers"][0]["args"] = args.clone();
-        assert!(inject(&before, KNOWN, &options()).is_err(), "a new cluster would not do what they say");
+        assert!(inject(&before, KNOWN, &options()).is_err(), "a new cluster would ignore them");
         before["metadata"]["annotations"] = json!({ "regent.dev/existing-data": "adopt" });
         let injection = inject(&before, KNOWN, &options()).unwrap();
         assert!(

@@ -28,7 +28,7 @@ fn guaranteed_pod_keeps_its_qos_class() {
     assert_eq!(added(&routing)["requests"]["cpu"], "1", "clients come through the agent");
     let unlimited = Options { resources: json!({}), ..options() };
     let after = apply(&routing, &inject(&routing, KNOWN, &unlimited).unwrap());
-    assert_eq!(agent(&after)["resources"]["limits"], expected, "what nobody limits is enough");
+    assert_eq!(agent(&after)["resources"]["limits"], expected, "the default limits apply");
 }
 
 #[test]

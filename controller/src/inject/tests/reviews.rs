@@ -77,7 +77,7 @@ fn running_unmanaged_database_is_not_replaced_without_consent() {
     let mut consented = set();
     consented["spec"]["template"]["metadata"]["annotations"] = json!({ "regent.dev/existing-data": "leave" });
     assert_eq!(change("UPDATE", &old, &consented).review["response"]["allowed"], true);
-    assert_eq!(change("UPDATE", &set(), &set()).review["response"]["allowed"], true, "it had Regent before");
+    assert_eq!(change("UPDATE", &set(), &set()).review["response"]["allowed"], true, "injection was already enabled");
     old["spec"]["replicas"] = json!(0);
     assert_eq!(change("UPDATE", &old, &set()).review["response"]["allowed"], true, "nothing runs");
 }

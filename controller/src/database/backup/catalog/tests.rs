@@ -96,7 +96,7 @@ fn requested_backup_is_matched_to_the_next_base_backup() {
     let running = record("before-the-upgrade", Some(running));
     let old = record("shop-a", Some(state_of(&base("A", 7200))));
     let pending = steps(&database(), &observed(vec![base("A", 7200)], vec![running.clone(), old.clone()]), now());
-    assert_eq!(pending, [], "the one that was there is not meant");
+    assert_eq!(pending, [], "an earlier backup does not satisfy the request");
     let earlier = steps(&database(), &observed(vec![base("C", 64)], vec![running.clone()]), now());
     assert_eq!(describe(&earlier), ["apply shop-c", "shop-c is Ready C"], "it ended just before the request, and is listed late");
     let done = steps(&database(), &observed(vec![base("A", 7200), base("B", 10)], vec![running, old]), now());
@@ -121,7 +121,7 @@ fn two_requests_run_two_backups_and_a_failed_one_is_retried() {
     let failed = record("a", Some(since("2026-01-01T11:50:00Z")));
     let mut observed = observed(vec![], vec![failed]);
     observed.maker = Some(BackupStatus { doing: "a backup is made here".to_owned(), ..BackupStatus::default() });
-    assert_eq!(describe(&steps(&database(), &observed, now())), ["a is Making "], "it takes its time");
+    assert_eq!(describe(&steps(&database(), &observed, now())), ["a is Making "], "a slow backup keeps running");
     observed.maker = Some(BackupStatus { trouble: "the disk is full".to_owned(), ..BackupStatus::default() });
     let retry = steps(&database(), &observed, now());
     assert!(

@@ -90,7 +90,7 @@ fn last_pod_rehearses_and_a_confirmation_starts_the_upgrade_once() {
     observed.renewed.clear();
     assert_eq!(reason(&reconcile(&mut database, &mut observed).0, "Settled"), "False RollingOut");
     observed.renewed = [2].into();
-    assert!(reconcile(&mut database, &mut observed).1.is_empty(), "it does not tell whether it was asked before");
+    assert!(reconcile(&mut database, &mut observed).1.is_empty(), "an earlier request cannot be ruled out");
     observed.restores =
         [("shop-2".to_owned(), RestoreReport { status: Some(RestoreReport::never_requested()), kept: false })].into();
     assert_eq!(reconcile(&mut database, &mut observed).1, [UpgradeStep::Rehearse]);
@@ -100,15 +100,15 @@ fn last_pod_rehearses_and_a_confirmation_starts_the_upgrade_once() {
     assert!(waiting.status.says.contains("about 40 s") && waiting.status.says.contains("upgrade=18 "), "{}", waiting.status.says);
     confirm(&mut database, "18");
     assert_eq!(reconcile(&mut database, &mut observed).1, [UpgradeStep::Begin]);
-    assert!(reconcile(&mut database, &mut observed).1.is_empty(), "asked for once");
+    assert!(reconcile(&mut database, &mut observed).1.is_empty(), "the request is not repeated");
     let (doing, upgrade) = ("the data are upgraded".to_owned(), Some(UpgradeStep::Begin));
     report(&mut observed, RestoreStatus { doing, upgrade, ..RestoreStatus::default() });
     observed.view.as_mut().unwrap().primary = None;
     assert_eq!(reconcile(&mut database, &mut observed).0.status.says, "shop-2: the data are upgraded");
-    assert_eq!(rollout(&observed), ("18", 2, true), "the others keep what they have");
+    assert_eq!(rollout(&observed), ("18", 2, true), "the other pods keep their version");
     database.spec.version = Some("17".to_owned());
     assert!(reconcile(&mut database, &mut observed).0.status.says.contains("regent.dev/restore=undo"));
-    assert_eq!(rollout(&observed), ("18", 2, true), "nobody replaces the pod that has the new data");
+    assert_eq!(rollout(&observed), ("18", 2, true), "the pod with the upgraded data is not replaced");
     database.spec.version = Some("18".to_owned());
     report(&mut observed, RestoreStatus { error: "no room".to_owned(), over: true, upgrade, ..RestoreStatus::default() });
     observed.view.as_mut().unwrap().primary = Some(1);
@@ -128,7 +128,7 @@ fn killed_rehearsal_is_reported_and_retried_daily() {
         [("shop-2".to_owned(), RestoreReport { status: Some(status), kept: false })].into()
     };
     observed.restores = killed_at(unix_ms(NOW) - 1);
-    assert_eq!(reconcile(&mut database, &mut observed).1, [UpgradeStep::Rehearse], "that was another version's");
+    assert_eq!(reconcile(&mut database, &mut observed).1, [UpgradeStep::Rehearse], "the earlier result was for another version");
     observed.restores = killed_at(unix_ms(NOW));
     let (waiting, sent) = reconcile(&mut database, &mut observed);
     assert!(sent.is_empty() && waiting.status.says.contains("it was killed. "), "{}", waiting.status.says);
@@ -151,7 +151,7 @@ fn other_pods_follow_and_old_binaries_are_removed_with_the_old_data() {
     database.spec.version = Some("19".to_owned());
     assert!(
         reconcile(&mut database, &mut observed).0.status.says.contains("regent.dev/restore=done"),
-        "first the one, then the other"
+        "the pre-restore data must be deleted first"
     );
     database.spec.version = Some("18".to_owned());
     report(&mut observed, RestoreStatus { over: true, ..RestoreStatus::default() });
