@@ -174,7 +174,7 @@ fn next_pod(database: &Database, observed: &ObservedState) -> i32 {
     (0..scale::pod_count(database, observed)).rev().find(|ordinal| !is_done(ordinal)).unwrap_or(0)
 }
 
-fn has_copy(database: &Database, observed: &ObservedState, ordinal: i32) -> bool {
+pub(super) fn has_copy(database: &Database, observed: &ObservedState, ordinal: i32) -> bool {
     let pod = format!("{}-{ordinal}", name(database));
     observed.view.as_ref().is_some_and(|view| synced_pods(view).any(|copy| copy == pod))
 }

@@ -5,7 +5,7 @@
 
 use super::kind::Database;
 use super::observed::ObservedState;
-use super::plan::{name, synced_pods};
+use super::plan::name;
 use super::rollout;
 
 /// The pod count while the database runs.
@@ -37,11 +37,7 @@ pub(super) fn scale_down_blocker(database: &Database, observed: &ObservedState) 
 fn first_unsynced(database: &Database, observed: &ObservedState) -> Option<i32> {
     let desired = database.spec.members;
     observed.set.as_ref().filter(|set| set.members > desired)?;
-    let has_copy = |ordinal: &i32| {
-        let pod = format!("{}-{ordinal}", name(database));
-        observed.view.as_ref().is_some_and(|view| synced_pods(view).any(|copy| copy == pod))
-    };
-    (0..desired).find(|ordinal| !has_copy(ordinal))
+    (0..desired).find(|ordinal| !rollout::has_copy(database, observed, *ordinal))
 }
 
 #[cfg(test)]
