@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use regent_core::{EngineKind, MemberId};
-use regent_engine::{Config, Engine as _, Fault, Mariadb, Secret, SyncRule, Upstream};
+use regent_engine::{Config, Engine as _, Fault, Mariadb, Secret, SyncRule};
 use regent_testkit::{InTime as _, assert_in_time};
 use sqlx::mysql::MySqlSslMode;
 
 use crate::support;
 use crate::support::cluster::{Cluster, ServerSpec};
-use crate::support::sql::{hangs, ids, insert, query_int, run, wait_for};
+use crate::support::sql::{hangs, insert, query_int, run, wait_for};
 use crate::support::wait::{TIMEOUT, until};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -43,50 +43,7 @@ const SPLIT_DIRS: ServerSpec = ServerSpec {
 
 #[tokio::test]
 async fn failover_under_load_loses_no_acknowledged_write() {
-    let cluster = Cluster::serving(&MARIADB, "mariadb-failover", 3).await;
-    cluster.semi_sync().await;
-    let writers = cluster.writers(0, 4);
-    writers.progress(200).await;
-    cluster.members[0].host.kill9();
-    let acknowledged = writers.join().await;
-
-    let ((second, freeze2), (third, freeze3)) = tokio::join!(cluster.timed_freeze(1), cluster.timed_freeze(2));
-    let (best, other) = if second.position.contains(&third.position) { (1, 2) } else { (2, 1) };
-    let (chosen, rest) = if best == 1 { (&second, &third) } else { (&third, &second) };
-    assert!(chosen.position.contains(&rest.position), "{chosen:?} {rest:?}");
-    cluster.wait_promotable(best).await;
-
-    let started = Instant::now();
-    let upstream = Upstream { primary_position: Some(chosen.position.clone()), ..cluster.upstream(best, true) };
-    let rule = cluster.rule(best);
-    let follow = async {
-        let started = Instant::now();
-        cluster.engine(other).follow(&upstream, TIMEOUT).await.expect("follow the new primary");
-        started.elapsed()
-    };
-    let promote = async {
-        let started = Instant::now();
-        cluster.engine(best).promote(&rule, TIMEOUT).await.expect("promote");
-        started.elapsed()
-    };
-    let (promote, follow) = tokio::join!(promote, follow);
-    let mut app = cluster.client(best).await;
-    insert(&mut app, 1).await.expect("a write on the new primary");
-    println!(
-        "{} acknowledged; freeze {freeze2:.1?} and {freeze3:.1?}, promote {promote:.1?}, follow {follow:.1?}, \
-         first acknowledged write {:.1?} after the decision",
-        acknowledged.len(),
-        started.elapsed()
-    );
-    let ids = ids(&mut app).await;
-    let lost: Vec<&u64> = acknowledged.iter().filter(|id| !ids.contains(id)).collect();
-    assert!(lost.is_empty(), "lost {lost:?}");
-
-    cluster.rejoin(0, best).await;
-    let others: Vec<(u64, bool)> = (1..=3).filter(|id| *id != best as u64 + 1).map(|id| (id, true)).collect();
-    cluster.wait_attached(best, &others).await;
-    // The new primary has dropped its replication channel.
-    cluster.wait_receiver(best, |receiver| receiver.is_none()).await;
+    support::failover::check(&MARIADB, "mariadb-failover").await;
 }
 
 #[tokio::test]
@@ -516,8 +473,5 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
 
 #[tokio::test]
 async fn the_released_interface_copies_a_table() {
-    let cluster = Cluster::serving(&MARIADB, "mariadb-released", 1).await;
-    insert(&mut cluster.client(0).await, 7).await.expect("write");
-    support::released::copy_table(cluster.engine(0), &cluster.members[0].host, "app_db.t", async {}).await;
-    wait_for(&mut cluster.client(0).await, "SELECT COUNT(*) FROM copied.t WHERE id = 7", 1).await;
+    support::released::check_mysql_family(&MARIADB, "mariadb-released").await;
 }

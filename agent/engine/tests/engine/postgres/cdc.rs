@@ -92,8 +92,8 @@ async fn restart_agents(cluster: &mut Cluster) {
         member.engine = Postgres::new(config(&member.host, member.id, member.port)).expect("an engine");
         member.engine.want_changes(true);
     }
-    for index in 0..cluster.members.len() {
-        cluster.publish_tls(index).await;
+    for member in &cluster.members {
+        member.publish_tls(&cluster.members).await;
     }
     for index in cluster.replicas() {
         cluster.follow(index, true).await;

@@ -7,34 +7,27 @@ use std::time::{Duration, Instant};
 
 use regent_core::{EngineKind, MemberId, Position};
 use regent_engine::config::Application;
-use regent_engine::{Config, Donor, Engine, Fault, FrozenState, Host as _, Postgres, Secret, SyncRule, Upstream};
+use regent_engine::{Config, Donor, Engine as _, Fault, FrozenState, Host as _, Postgres, Secret, SyncRule, Upstream};
 use regent_supervisor::protocol::{Rpc, RpcReply, StopMode};
 use regent_testkit::assert_in_time;
 use rustix::process::{Pid, Signal, kill_process};
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
 use sqlx::{ConnectOptions as _, Row as _};
-use tokio_util::sync::CancellationToken;
 
 use crate::support::ports::Ports;
-use crate::support::tls::share_certificate;
 use crate::support::wait::{TIMEOUT, until};
 use crate::support::{TestDir, TestHost};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
-pub(crate) struct Member {
-    pub(crate) id: MemberId,
-    pub(crate) port: u16,
-    pub(crate) host: TestHost,
-    pub(crate) engine: Postgres,
-}
+pub(crate) type Member = crate::support::member::Member<Postgres>;
 
 pub(crate) struct Cluster {
     pub(crate) members: Vec<Member>,
     /// Index of the primary.
     pub(crate) primary: usize,
-    pub(crate) _ports: Ports,
-    pub(crate) _dir: Arc<TestDir>,
+    pub(crate) ports: Ports,
+    pub(crate) dir: Arc<TestDir>,
 }
 
 /// Clients that insert numbers one by one, and record which were acknowledged.
@@ -156,31 +149,23 @@ impl Cluster {
     /// Like `new`, with additional database parameters.
     pub(crate) async fn with(name: &str, size: u64, settings: impl Fn(&TestHost) -> Vec<(String, String)>) -> Self {
         let (dir, ports) = (TestDir::new(EngineKind::Postgres, name), Ports::reserve());
-        let member = |id: u64| {
-            let host = TestHost::new(&dir, &format!("m{id}"));
-            let port = ports.server(usize::try_from(id - 1).expect("small"));
-            let mut config = config(&host, MemberId(id), port);
-            config.server_settings.extend(settings(&host));
-            let engine = Postgres::new(config).expect("a sound configuration");
-            Member { id: MemberId(id), port, host, engine }
+        let member = |index| {
+            Member::new(&dir, index, Postgres::new, |host, id| {
+                let mut config = config(host, id, ports.server(index));
+                config.server_settings.extend(settings(host));
+                config
+            })
         };
-        let members = (1..=size).map(member).collect();
-        let cluster = Self { members, primary: 0, _ports: ports, _dir: Arc::clone(&dir) };
+        let members = (0..usize::try_from(size).expect("a small cluster")).map(member).collect();
+        let cluster = Self { members, primary: 0, ports, dir };
         let first = &cluster.members[0];
-        let ids: Vec<MemberId> = cluster.members.iter().map(|m| m.id).collect();
-        let started = Instant::now();
-        first.engine.initialise(&first.host, &ids).await.expect("initialise");
-        let initialised = started.elapsed();
-        first.host.start(&first.engine).await;
-        cluster.publish_tls(0).await;
+        first.bootstrap(&cluster.members).await;
         first.freeze().await;
         first.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote the first");
-        let started = Instant::now();
         for id in 1..cluster.members.len() {
             cluster.reclone(id).await;
             cluster.follow(id, true).await;
         }
-        println!("initialised in {initialised:?}, copied and started in {:?}", started.elapsed());
         cluster.wait_attached(0).await;
         first
             .engine
@@ -193,43 +178,18 @@ impl Cluster {
     }
 
     pub(crate) fn donor(&self) -> Donor {
-        let from = &self.members[self.primary];
-        Donor { member: from.id, host: "127.0.0.1".to_owned(), port: from.port, bytes: None, keeps_log: true, stream: None }
+        self.members[self.primary].as_donor(None)
     }
 
     pub(crate) async fn reclone(&self, to: usize) {
-        let (index, to) = (to, &self.members[to]);
+        let to = &self.members[to];
         to.engine.reclone(&to.host, &self.donor()).await.expect("copy");
         to.host.swap_in().await;
-        to.host.start(&to.engine).await;
-        self.publish_tls(index).await;
-    }
-
-    /// Gives this server's TLS identity to the other members.
-    pub(crate) async fn publish_tls(&self, index: usize) {
-        let member = &self.members[index];
-        let others = self.members.iter().filter(|other| other.id != member.id);
-        share_certificate(
-            (member.id, &member.engine as &dyn Engine, &member.host),
-            others.map(|other| (other.engine.wire(), &other.host)),
-        )
-        .await;
+        to.start(&self.members).await;
     }
 
     pub(crate) fn upstream(&self, acknowledges: bool) -> Upstream {
-        let primary = &self.members[self.primary];
-        Upstream {
-            member: primary.id,
-            host: "127.0.0.1".to_owned(),
-            port: primary.port,
-            acknowledges,
-            unsynced: false,
-            members: self.members.iter().map(|m| m.id).collect(),
-            required_acks: u32::from(self.members.len() > 1),
-            primary_position: None,
-            heartbeat_ms: 500,
-            superseded: CancellationToken::new(),
-        }
+        self.members[self.primary].as_upstream(&self.members, u32::from(self.members.len() > 1), acknowledges)
     }
 
     pub(crate) async fn follow(&self, index: usize, acknowledges: bool) {

@@ -6,12 +6,11 @@ use sqlx::postgres::PgConnection;
 use sqlx::{AssertSqlSafe, Row as _};
 
 use super::cluster::{Cluster, Member, app, config, superuser};
-use crate::support::TestHost;
 use crate::support::wait::{TIMEOUT, until};
 
 /// Two members on one machine share a tablespace directory, so a clone would overwrite the primary's files.
 async fn check_shared_dir_is_refused(cluster: &Cluster, admin: &mut PgConnection) {
-    let shared = cluster._dir.subdir("shared");
+    let shared = cluster.dir.subdir("shared");
     let sql = format!("CREATE TABLESPACE shared LOCATION '{}'", shared.display());
     sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut *admin).await.expect("a tablespace");
     let replica = &cluster.members[1];
@@ -40,8 +39,8 @@ async fn clone_includes_tablespaces_and_replaces_existing_ones() {
     let mut admin = superuser(primary.port).await;
     check_shared_dir_is_refused(&cluster, &mut admin).await;
     // Use a second machine, because a tablespace has the same path on every member.
-    let other = cluster._dir.another_machine();
-    let space = cluster._dir.subdir("space");
+    let other = cluster.dir.another_machine();
+    let space = cluster.dir.subdir("space");
     assert_eq!(other.subdir("space"), space);
     for sql in [format!("CREATE TABLESPACE fast LOCATION '{}'", space.display()), "GRANT CREATE ON TABLESPACE fast TO app".into()]
     {
@@ -50,10 +49,8 @@ async fn clone_includes_tablespaces_and_replaces_existing_ones() {
     let mut writer = app(primary.port).await.expect("connect as the application");
     sqlx::raw_sql("CREATE TABLE spaced (n int) TABLESPACE fast").execute(&mut writer).await.expect("a table in it");
 
-    let (id, port) = (cluster.members[1].id, cluster.members[1].port);
-    let host = TestHost::new(&other, "m2");
-    let engine = Postgres::new(config(&host, id, port)).expect("a sound configuration");
-    cluster.members[1] = Member { id, port, host, engine };
+    let port = cluster.members[1].port;
+    cluster.members[1] = Member::new(&other, 1, Postgres::new, |host, id| config(host, id, port));
 
     for round in 1..=2 {
         sqlx::raw_sql("INSERT INTO spaced SELECT generate_series(1, 1000)").execute(&mut writer).await.expect("write");

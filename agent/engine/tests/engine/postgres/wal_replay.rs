@@ -33,9 +33,9 @@ async fn base_backup_replays_later_wal() {
     let (primary, replica) = (&cluster.members[0], &cluster.members[1]);
     write(primary.port, 1, 100).await;
 
-    let host = TestHost::new(&cluster._dir, "base");
+    let host = TestHost::new(&cluster.dir, "base");
     let _link = SocketLink::new(&host);
-    let settings = config(&host, replica.id, cluster._ports.server(2));
+    let settings = config(&host, replica.id, cluster.ports.server(2));
     let copier = Postgres::new(settings.clone()).expect("an engine");
     let donor = Donor {
         member: replica.id,

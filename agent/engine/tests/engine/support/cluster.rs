@@ -12,13 +12,12 @@ use regent_engine::{
 };
 use regent_supervisor::protocol::{Rpc, RpcReply};
 use sqlx::mysql::{MySqlConnection, MySqlSslMode};
-use tokio_util::sync::CancellationToken;
 
+use super::TestDir;
+use super::member::Member;
 use super::ports::Ports;
 use super::sql::{Writers, connect, run, wait_for};
-use super::tls::share_certificate;
 use super::wait::{TIMEOUT, until};
-use super::{TestDir, TestHost};
 
 /// The engine and the server configuration under test.
 pub(crate) struct ServerSpec {
@@ -32,14 +31,8 @@ pub(crate) struct ServerSpec {
     pub(crate) checks_history: bool,
 }
 
-pub(crate) struct Member {
-    pub(crate) host: TestHost,
-    pub(crate) engine: Arc<dyn Engine>,
-    pub(crate) config: Config,
-}
-
 pub(crate) struct Cluster {
-    pub(crate) members: Vec<Member>,
+    pub(crate) members: Vec<Member<Arc<dyn Engine>>>,
     pub(crate) ports: Ports,
     spec: &'static ServerSpec,
 }
@@ -62,10 +55,8 @@ impl Cluster {
 
     /// Initialises and promotes m1, and clones the other members from it as replicas.
     pub(crate) async fn bootstrap(&self) {
-        let ids: Vec<MemberId> = self.members.iter().map(|member| member.config.member).collect();
         let first = &self.members[0];
-        first.engine.initialise(&first.host, &ids).await.expect("initialise");
-        self.start(0).await;
+        first.bootstrap(&self.members).await;
         let status = self.status(0).await;
         assert!(status.position.is_empty(), "initialising left a trace: {}", status.position);
         assert!(!status.writable && !status.open && status.receiver.is_none(), "{status:?}");
@@ -94,12 +85,10 @@ impl Cluster {
 
     fn with_machines(spec: &'static ServerSpec, test: &str, machines: Vec<Arc<TestDir>>) -> Self {
         let ports = Ports::reserve();
-        let member = |(index, dir): (u64, Arc<TestDir>)| {
-            let host = TestHost::new(&dir, &format!("m{}", index + 1));
-            let at = usize::try_from(index).expect("small");
-            let config = Config {
+        let member = |(index, dir): (usize, Arc<TestDir>)| {
+            Member::new(&dir, index, spec.engine, |host, id| Config {
                 cluster: test.to_owned(),
-                admin_port: ports.admin(at),
+                admin_port: ports.admin(index),
                 application: Some(Application {
                     user: "app".into(),
                     password: Secret::new("app"),
@@ -108,11 +97,10 @@ impl Cluster {
                     reader: None,
                 }),
                 server_settings: spec.server_settings.iter().map(|(name, value)| ((*name).into(), host.expand(value))).collect(),
-                ..host.config(MemberId(index + 1), ports.server(at), [spec.admin_password, spec.replication_password])
-            };
-            Member { host, engine: (spec.engine)(config.clone()).expect("an engine"), config }
+                ..host.config(id, ports.server(index), [spec.admin_password, spec.replication_password])
+            })
         };
-        Self { members: (0_u64..).zip(machines).map(member).collect(), ports, spec }
+        Self { members: machines.into_iter().enumerate().map(member).collect(), ports, spec }
     }
 
     pub(crate) fn engine(&self, index: usize) -> &dyn Engine {
@@ -151,19 +139,8 @@ impl Cluster {
         panic!("five answers in a row came too late");
     }
 
-    /// Starts the server, runs the engine's recovery and publishes the TLS identity.
     pub(crate) async fn start(&self, index: usize) {
-        let member = &self.members[index];
-        member.host.start(&*member.engine).await;
-        let started = Instant::now();
-        member.engine.recover(&member.host, TIMEOUT).await.expect("recover");
-        println!("m{}: recovered in {:.1?}", index + 1, started.elapsed());
-        let others = self.members.iter().filter(|other| other.config.member != member.config.member);
-        share_certificate(
-            (member.config.member, &*member.engine, &member.host),
-            others.map(|other| (other.engine.wire(), &other.host)),
-        )
-        .await;
+        self.members[index].start(&self.members).await;
     }
 
     /// Clones the donor, through a FIFO if the engine streams clones, and starts the clone.
@@ -196,31 +173,11 @@ impl Cluster {
     }
 
     pub(crate) fn donor(&self, index: usize) -> Donor {
-        let config = &self.members[index].config;
-        Donor {
-            member: config.member,
-            host: "127.0.0.1".into(),
-            port: config.port,
-            bytes: Some(80 << 20),
-            keeps_log: true,
-            stream: None,
-        }
+        self.members[index].as_donor(Some(80 << 20))
     }
 
     pub(crate) fn upstream(&self, primary: usize, acknowledges: bool) -> Upstream {
-        let config = &self.members[primary].config;
-        Upstream {
-            member: config.member,
-            host: "127.0.0.1".into(),
-            port: config.port,
-            acknowledges,
-            unsynced: false,
-            members: self.members.iter().map(|member| member.config.member).collect(),
-            required_acks: 1,
-            primary_position: None,
-            heartbeat_ms: 500,
-            superseded: CancellationToken::new(),
-        }
+        self.members[primary].as_upstream(&self.members, 1, acknowledges)
     }
 
     /// Commits on `primary` wait for one of the others.

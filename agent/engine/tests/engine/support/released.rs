@@ -4,6 +4,8 @@ use regent_engine::{Engine, Host as _, Part};
 use regent_supervisor::protocol::{Rpc, RpcReply};
 
 use super::TestHost;
+use super::cluster::{Cluster, ServerSpec};
+use super::sql::{insert, wait_for};
 use super::wait::TIMEOUT;
 
 /// Copies `table` into the database or schema `copied`. `between` runs after the dump.
@@ -22,4 +24,11 @@ pub(crate) async fn copy_table(engine: &dyn Engine, host: &TestHost, table: &str
     parts.begin(&part, "copied", TIMEOUT).await.expect("begin");
     run(load).await;
     parts.settle(&part, "copied", true, TIMEOUT).await.expect("settle");
+}
+
+pub(crate) async fn check_mysql_family(spec: &'static ServerSpec, test: &str) {
+    let cluster = Cluster::serving(spec, test, 1).await;
+    insert(&mut cluster.client(0).await, 7).await.expect("write");
+    copy_table(cluster.engine(0), &cluster.members[0].host, "app_db.t", async {}).await;
+    wait_for(&mut cluster.client(0).await, "SELECT COUNT(*) FROM copied.t WHERE id = 7", 1).await;
 }

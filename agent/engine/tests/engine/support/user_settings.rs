@@ -7,7 +7,7 @@ use regent_engine::{Demoted, SyncRule};
 
 use super::cluster::{Cluster, ServerSpec};
 use super::sql::{hangs, insert, run, wait_for};
-use super::wait::{TIMEOUT, until};
+use super::wait::TIMEOUT;
 
 /// Unusual session defaults for MySQL and MariaDB, which Regent's sessions must ignore.
 pub(crate) const SESSION_DEFAULTS: [(&str, &str); 8] = [
@@ -90,11 +90,7 @@ pub(crate) async fn read_only_bypass(spec: &'static ServerSpec, test: &str) {
     // The event now runs on the new primary, and its rows replicate to the former one.
     wait_for(&mut cluster.admin(1).await, ticks, 1).await;
     let written = cluster.position(1).await;
-    until("all that the new primary has", async || match cluster.position(0).await {
-        current if current.contains(&written) => Ok(()),
-        current => Err(format!("{current}")),
-    })
-    .await;
+    cluster.wait_position(0, &written).await;
     // After a demotion is rolled back, writes and events resume.
     cluster.engine(1).demote(TIMEOUT).await.expect("demote");
     cluster.engine(1).promote(&cluster.rule(1), TIMEOUT).await.expect("promote again");

@@ -1,0 +1,56 @@
+//! Failover of MySQL and MariaDB under load.
+
+use std::time::Instant;
+
+use regent_engine::Upstream;
+
+use super::cluster::{Cluster, ServerSpec};
+use super::sql::{ids, insert};
+use super::wait::TIMEOUT;
+
+pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
+    let cluster = Cluster::serving(spec, test, 3).await;
+    cluster.semi_sync().await;
+    let writers = cluster.writers(0, 4);
+    writers.progress(200).await;
+    cluster.members[0].host.kill9();
+    let acknowledged = writers.join().await;
+
+    let ((second, freeze2), (third, freeze3)) = tokio::join!(cluster.timed_freeze(1), cluster.timed_freeze(2));
+    let (best, other) = if second.position.contains(&third.position) { (1, 2) } else { (2, 1) };
+    let (chosen, rest) = if best == 1 { (&second, &third) } else { (&third, &second) };
+    assert!(chosen.position.contains(&rest.position), "{chosen:?} {rest:?}");
+    cluster.wait_promotable(best).await;
+
+    let started = Instant::now();
+    let upstream = Upstream { primary_position: Some(chosen.position.clone()), ..cluster.upstream(best, true) };
+    let rule = cluster.rule(best);
+    let follow = async {
+        let started = Instant::now();
+        cluster.engine(other).follow(&upstream, TIMEOUT).await.expect("follow the new primary");
+        started.elapsed()
+    };
+    let promote = async {
+        let started = Instant::now();
+        cluster.engine(best).promote(&rule, TIMEOUT).await.expect("promote");
+        started.elapsed()
+    };
+    let (promote, follow) = tokio::join!(promote, follow);
+    let mut app = cluster.client(best).await;
+    insert(&mut app, 1).await.expect("a write on the new primary");
+    println!(
+        "{} acknowledged; freeze {freeze2:.1?} and {freeze3:.1?}, promote {promote:.1?}, follow {follow:.1?}, \
+         first acknowledged write {:.1?} after the decision",
+        acknowledged.len(),
+        started.elapsed()
+    );
+    let ids = ids(&mut app).await;
+    let lost: Vec<&u64> = acknowledged.iter().filter(|id| !ids.contains(id)).collect();
+    assert!(lost.is_empty(), "lost {lost:?}");
+
+    cluster.rejoin(0, best).await;
+    let others: Vec<(u64, bool)> = (1..=3).filter(|id| *id != best as u64 + 1).map(|id| (id, true)).collect();
+    cluster.wait_attached(best, &others).await;
+    // The new primary has dropped its replication channel.
+    cluster.wait_receiver(best, |receiver| receiver.is_none()).await;
+}
