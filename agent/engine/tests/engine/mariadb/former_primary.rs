@@ -49,7 +49,7 @@ async fn former_primary_discards_unacknowledged_writes_and_follows_without_reclo
 
 #[tokio::test]
 async fn binlog_is_not_truncated_if_an_unacknowledged_row_was_committed() {
-    let cluster = with_waiting_commit("mariadb-released").await;
+    let cluster = with_waiting_commit("mariadb-killed-commit").await;
     let mut admin = cluster.admin(0).await;
     let waiter = query_int(&mut admin, "SELECT id FROM information_schema.processlist WHERE state LIKE '%semi-sync ACK%'").await;
     run(&mut admin, &format!("KILL {waiter}")).await.expect("as a person does with a session that hangs");

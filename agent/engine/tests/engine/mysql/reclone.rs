@@ -34,7 +34,9 @@ async fn clone_of_a_replica_starts_detached_and_follows_the_primary() {
     broken.host.kill9();
     let volume = |name: &str| broken.host.real_path(Path::new(&broken.host.expand(&format!("{{elsewhere}}/{name}"))));
     std::fs::write(volume("system").join("ibdata1"), b"nothing").expect("break the data");
+    let reports = broken.host.progress_log().len();
     cluster.reclone(2, 1).await;
+    assert!(broken.host.progress_log().len() > reports, "the clone reported no progress");
     // The clone must use its own redo and undo logs. With those of the previous data it would silently lose rows.
     assert!(volume("redo").join("#innodb_redo").exists() && volume("undo").join("undo_001").exists());
     assert!(!broken.host.real_path(&broken.host.data_dir()).join("#innodb_redo").exists());
@@ -48,7 +50,6 @@ async fn clone_of_a_replica_starts_detached_and_follows_the_primary() {
     cluster.follow(2, 0, true).await.expect("follow the primary");
     insert(&mut cluster.client(0).await, 2).await.expect("write");
     wait_for(&mut cluster.admin(2).await, "SELECT COUNT(*) FROM app_db.t", 2).await;
-    assert!(broken.host.progress_log().iter().any(|(share, _)| *share > 0.0) || !broken.host.progress_log().is_empty());
     // A copy that cannot fit is refused before anything is touched.
     let huge = Donor { bytes: Some(u64::MAX / 2), ..cluster.donor(0) };
     broken.host.kill9();

@@ -80,10 +80,10 @@ impl TestDir {
         found.unwrap_or_else(|| panic!("the root file system {} has no {name}", self.rootfs.display()))
     }
 
-    /// The name that sorts last in a directory of the root file system.
-    pub(super) fn newest(&self, dir: &str) -> Option<String> {
+    /// The highest major version in a directory of the root file system.
+    pub(super) fn newest(&self, dir: &str) -> Option<u32> {
         let names = fs::read_dir(self.rootfs.join(dir)).ok()?.flatten();
-        names.filter_map(|entry| entry.file_name().into_string().ok()).max()
+        names.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).max()
     }
 
     /// Runs `binary` in the chroot as the server's user. The process dies with the thread that starts it.

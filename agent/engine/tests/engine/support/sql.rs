@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use regent_engine::Config;
-use regent_testkit::InTime as _;
+use regent_testkit::{InTime as _, assert_in_time};
 use sqlx::mysql::{MySqlConnectOptions, MySqlConnection, MySqlSslMode};
 use sqlx::{AssertSqlSafe, ConnectOptions, Row};
 use tokio::task::JoinHandle;
@@ -101,7 +101,7 @@ pub(crate) async fn wait_for(client: &mut MySqlConnection, sql: &str, wanted: i6
         if found == wanted {
             return;
         }
-        assert!(started.elapsed() < TIMEOUT, "{sql} is {found}, not {wanted}");
+        assert_in_time!(started.elapsed() < TIMEOUT, "{sql} is {found}, not {wanted}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
