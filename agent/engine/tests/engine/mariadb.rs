@@ -33,10 +33,10 @@ const MARIADB: ServerSpec = ServerSpec {
 /// Puts logs and system tablespaces outside the data directory.
 const SPLIT_DIRS: ServerSpec = ServerSpec {
     server_settings: &[
-        ("innodb_log_group_home_dir", "{elsewhere}/redo"),
-        ("innodb_undo_directory", "{elsewhere}/undo"),
-        ("innodb-data-home-dir", "{elsewhere}/system"),
-        ("aria_log_dir_path", "{elsewhere}/aria"),
+        ("innodb_log_group_home_dir", "{volume}/redo"),
+        ("innodb_undo_directory", "{volume}/undo"),
+        ("innodb-data-home-dir", "{volume}/system"),
+        ("aria_log_dir_path", "{volume}/aria"),
     ],
     ..MARIADB
 };
@@ -54,7 +54,7 @@ async fn unapplied_acknowledged_rows_survive_replica_crash_and_primary_loss() {
     insert(&mut app, 1).await.expect("write");
     let mut locker = cluster.admin(1).await;
     wait_for(&mut locker, "SELECT COUNT(*) FROM t", 1).await;
-    run(&mut locker, "LOCK TABLES t READ").await.expect("hold the applier up");
+    run(&mut locker, "LOCK TABLES t READ").await.expect("block the applier");
     for id in 2..=200 {
         insert(&mut app, id).await.expect("an acknowledged write");
     }
@@ -71,13 +71,13 @@ async fn unapplied_acknowledged_rows_survive_replica_crash_and_primary_loss() {
     // A crash in the middle of the replay changes nothing.
     let _ = replica.engine.recover(&replica.host, Duration::from_millis(25)).await;
     match replica.engine.freeze(&replica.host, None, Duration::from_millis(50)).await {
-        Ok(frozen) => assert_eq!(frozen.position, written, "it answers with all that it acknowledged, or not at all"),
+        Ok(frozen) => assert_eq!(frozen.position, written, "a successful freeze includes every acknowledged write"),
         Err(error) => assert_ne!(error.fault, Fault::Diverged, "{error}"),
     }
     replica.host.kill9();
     cluster.start(1).await;
     let frozen = cluster.freeze(1, None).await;
-    assert_eq!(frozen.position, written, "it holds what it acknowledged");
+    assert_eq!(frozen.position, written, "the replica has every acknowledged write");
     cluster.engine(1).promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     let mut app = cluster.client(1).await;
     assert_eq!(query_int(&mut app, "SELECT COUNT(*) FROM t").await, 200);
@@ -87,7 +87,7 @@ async fn unapplied_acknowledged_rows_survive_replica_crash_and_primary_loss() {
     // All writes of the old primary were acknowledged, so it can follow, even with settings left by an unfinished replay.
     cluster.start(0).await;
     let leftover = "CHANGE MASTER TO MASTER_HOST='127.0.0.1', MASTER_USE_GTID=no";
-    run(&mut cluster.admin(0).await, leftover).await.expect("a stream by files");
+    run(&mut cluster.admin(0).await, leftover).await.expect("replicate by binlog position");
     cluster.follow(0, 1, true).await.expect("follow");
     let mut reader = cluster.admin(0).await;
     wait_for(&mut reader, "SELECT COUNT(*) FROM t", 201).await;
@@ -100,7 +100,7 @@ async fn stall_while_waiting_for_the_applier_is_a_refusal() {
     let (mut app, mut locker) = (cluster.client(0).await, cluster.admin(1).await);
     insert(&mut app, 1).await.expect("write");
     wait_for(&mut locker, "SELECT COUNT(*) FROM t", 1).await;
-    run(&mut locker, "LOCK TABLES t READ").await.expect("hold the applier up");
+    run(&mut locker, "LOCK TABLES t READ").await.expect("block the applier");
     insert(&mut app, 2).await.expect("write");
     let stall = async {
         let waits = "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'SELECT MASTER_GTID_WAIT%'";
@@ -125,7 +125,7 @@ async fn diverged_former_primary_is_recloned_and_can_be_promoted() {
         wait_for(&mut cluster.admin(index).await, "SELECT COUNT(*) FROM t", 1).await;
         cluster.timed_freeze(index).await;
     }
-    assert!(hangs(&mut app, 2).await, "nobody is left to acknowledge");
+    assert!(hangs(&mut app, 2).await, "no replica is left to acknowledge");
     cluster.wait_blocked_commit(0).await;
     cluster.members[0].host.kill9();
     cluster.engine(1).promote(&cluster.rule(1), TIMEOUT).await.expect("promote m2");
@@ -134,27 +134,27 @@ async fn diverged_former_primary_is_recloned_and_can_be_promoted() {
     insert(&mut app, 3).await.expect("write");
 
     cluster.start(0).await;
-    let error = cluster.follow(0, 1, true).await.expect_err("parted histories, compared");
+    let error = cluster.follow(0, 1, true).await.expect_err("diverged histories");
     assert_eq!(error.fault, Fault::Diverged, "{error}");
     // A slow source reports the divergence only after `follow` has returned.
     if let Err(error) = cluster.engine(0).follow(&cluster.upstream(1, true), TIMEOUT).await {
-        assert_eq!(error.fault, Fault::Diverged, "parted, by the source: {error}");
+        assert_eq!(error.fault, Fault::Diverged, "the source reports the divergence: {error}");
     }
     cluster.wait_receiver(0, |receiver| receiver.is_some_and(|receiver| receiver.diverged && !receiver.connected)).await;
 
     cluster.members[0].host.kill9();
     cluster.reclone(0, 2).await;
-    assert!(cluster.position(2).await.contains(&cluster.position(0).await), "the copy knows what it holds");
+    assert!(cluster.position(2).await.contains(&cluster.position(0).await), "the donor contains the clone's position");
     cluster.follow(0, 1, true).await.expect("follow");
     insert(&mut app, 4).await.expect("write");
     let all = cluster.position(1).await;
     cluster.wait_position(0, &all).await;
     let ((copy, _), (third, _)) = (cluster.timed_freeze(0).await, cluster.timed_freeze(2).await);
     assert!(copy.position.contains(&third.position), "{copy:?} {third:?}");
-    assert!(copy.position.contains(&all), "the copy holds the whole history: {copy:?}, {all}");
+    assert!(copy.position.contains(&all), "the clone has the whole history: {copy:?}, {all}");
     cluster.members[1].host.kill9();
-    cluster.engine(0).promote(&cluster.rule(0), TIMEOUT).await.expect("promote the copy");
-    cluster.follow(2, 0, true).await.expect("m3 follows the copy");
+    cluster.engine(0).promote(&cluster.rule(0), TIMEOUT).await.expect("promote the clone");
+    cluster.follow(2, 0, true).await.expect("m3 follows the clone");
     let mut app = cluster.client(0).await;
     insert(&mut app, 5).await.expect("write");
     assert_eq!(query_int(&mut app, "SELECT SUM(id) FROM t").await, 1 + 3 + 4 + 5);
@@ -175,14 +175,14 @@ async fn promoted_clone_that_never_replicated_continues_the_gtid_sequence() {
     assert_eq!(cluster.position(1).await, position);
     cluster.members[1].host.kill9();
     cluster.start(1).await;
-    assert_eq!(cluster.position(1).await, position, "a restart forgets nothing");
+    assert_eq!(cluster.position(1).await, position, "the position survives a restart");
     cluster.members[0].host.kill9();
     cluster.engine(1).promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     insert(&mut cluster.client(1).await, 6).await.expect("write");
     let after = cluster.position(1).await;
     assert!(after.contains(&position) && after.amount() == position.amount() + 1, "{position} then {after}");
     cluster.start(0).await;
-    cluster.follow(0, 1, true).await.expect("the donor follows its copy");
+    cluster.follow(0, 1, true).await.expect("the donor follows its clone");
     wait_for(&mut cluster.admin(0).await, "SELECT COUNT(*) FROM t", 6).await;
 }
 
@@ -209,7 +209,7 @@ async fn fence_releases_no_waiting_commit_and_closes_all_sessions() {
     };
     assert!(refused, "new clients are kept out");
     assert_eq!(primary.probe_write(TIMEOUT).await.expect_err("read-only").fault, Fault::ReadOnly);
-    primary.probe_connect(TIMEOUT).await.expect("the agent's account is let in");
+    primary.probe_connect(TIMEOUT).await.expect("the agent logs in");
     primary.promote(&cluster.rule(0), TIMEOUT).await.expect("promote again");
 
     let mut app = cluster.client(0).await;
@@ -217,13 +217,13 @@ async fn fence_releases_no_waiting_commit_and_closes_all_sessions() {
     let mut waiting = cluster.client(0).await;
     let waiter = tokio::spawn(async move { insert(&mut waiting, 3).await });
     cluster.wait_blocked_commit(0).await;
-    primary.probe_write(TIMEOUT).await.expect("a local write waits for nobody");
+    primary.probe_write(TIMEOUT).await.expect("a local write needs no acknowledgement");
     let started = Instant::now();
     let error = primary.soft_fence(2 * SECOND).await.expect_err("a commit waits");
     println!("fence with a waiting commit: {error} after {:.1?}", started.elapsed());
-    assert_in_time!(started.elapsed() < 10 * SECOND, "the deadline was not kept: {:?}", started.elapsed());
+    assert_in_time!(started.elapsed() < 10 * SECOND, "the deadline was exceeded: {:?}", started.elapsed());
     assert!(!error.fault.is_refusal(), "{error}");
-    assert_eq!(query_int(&mut app, "SELECT COUNT(*) FROM t WHERE id = 3").await, 0, "nobody sees it");
+    assert_eq!(query_int(&mut app, "SELECT COUNT(*) FROM t WHERE id = 3").await, 0, "the waiting commit is invisible");
     assert_eq!(
         query_int(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM t WHERE id = 3").await,
         0,
@@ -242,7 +242,10 @@ async fn primary_reports_and_changes_the_sync_set() {
     let cluster = Cluster::serving(&MARIADB, "mariadb-sync", 3).await;
     let primary = cluster.engine(0);
     let two_acks = SyncRule { required_acks: 2, ..cluster.rule(0) };
-    assert_eq!(primary.set_rule(&two_acks, TIMEOUT).await.expect_err("MariaDB knows one").fault, Fault::Refused);
+    assert_eq!(
+        primary.set_rule(&two_acks, TIMEOUT).await.expect_err("MariaDB supports only one acknowledgement").fault,
+        Fault::Refused
+    );
     cluster.semi_sync().await;
     cluster.wait_attached(0, &[(2, true), (3, true)]).await;
     let mut app = cluster.client(0).await;
@@ -261,14 +264,14 @@ async fn primary_reports_and_changes_the_sync_set() {
     let markers = "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'REPLACE INTO regent.marker%'";
     // A slow connection may use up the timeout of one attempt.
     until("a marker that waits", async || {
-        let error = primary.confirm_rule(2 * SECOND).await.expect_err("nobody acknowledges");
+        let error = primary.confirm_rule(2 * SECOND).await.expect_err("no replica acknowledges");
         assert_eq!(error.fault, Fault::Timeout, "{error}");
         if query_int(&mut admin, markers).await == 0 { Err("none".to_owned()) } else { Ok(()) }
     })
     .await;
-    let error = primary.confirm_rule(2 * SECOND).await.expect_err("still nobody");
+    let error = primary.confirm_rule(2 * SECOND).await.expect_err("still no acknowledgement");
     assert_eq!(error.fault, Fault::Timeout, "{error}");
-    assert_eq!(query_int(&mut admin, markers).await, 1, "one marker waits, not one a try");
+    assert_eq!(query_int(&mut admin, markers).await, 1, "retries share one waiting marker");
 
     primary.include(MemberId(2), TIMEOUT).await.expect("include m2");
     let min_position = primary.confirm_rule(TIMEOUT).await.expect("m2 is back");
@@ -300,16 +303,16 @@ async fn faults_are_classified_and_agent_connects_at_max_connections() {
     let wrong = Mariadb::new(Config { admin_password: Secret::new("wrong"), ..config.clone() }).expect("an engine");
     assert_eq!(wrong.status(TIMEOUT).await.expect_err("a wrong password").fault, Fault::Denied);
     let unreachable = Mariadb::new(Config { admin_port: cluster.ports.unused(), ..config.clone() }).expect("an engine");
-    assert_eq!(unreachable.status(TIMEOUT).await.expect_err("nobody listens").fault, Fault::Unreachable);
+    assert_eq!(unreachable.status(TIMEOUT).await.expect_err("a closed port").fault, Fault::Unreachable);
     let owned = Config { server_settings: vec![("sync-binlog".into(), "0".into())], ..config.clone() };
-    assert_eq!(Mariadb::new(owned).expect_err("an owned setting").fault, Fault::Refused);
+    assert_eq!(Mariadb::new(owned).expect_err("a managed setting").fault, Fault::Refused);
 
     // A hung primary is reported as a timeout, and delays a freeze by at most the receiver's own timeout.
     cluster.members[0].host.suspend();
     let started = Instant::now();
     assert_eq!(primary.status(Duration::from_millis(300)).await.expect_err("hung").fault, Fault::Timeout);
     assert_eq!(primary.probe_connect(Duration::from_millis(300)).await.expect_err("hung").fault, Fault::Timeout);
-    assert_in_time!(started.elapsed() < 10 * SECOND, "the deadline was not kept: {:?}", started.elapsed());
+    assert_in_time!(started.elapsed() < 10 * SECOND, "the deadline was exceeded: {:?}", started.elapsed());
     let (_, freeze) = cluster.timed_freeze(1).await;
     println!("freeze under a hung primary: {freeze:.1?}");
     assert_in_time!(freeze < 15 * SECOND, "{freeze:?}");
@@ -324,7 +327,7 @@ async fn init_scripts_and_root_account_work_as_in_the_official_image() {
 
 #[tokio::test]
 async fn routine_locks_are_tolerated_and_events_survive_failover() {
-    support::routine::locks_and_events(&MARIADB, "mariadb-everyday").await;
+    support::routine::locks_and_events(&MARIADB, "mariadb-routine").await;
 }
 
 /// MariaDB's receiver drops events with its own server ID. The server would follow, but permanently lack its own acknowledged
@@ -383,9 +386,9 @@ async fn replica_with_a_local_write_skips_no_acknowledged_transaction() {
     insert(&mut app, 1).await.expect("write");
     let mut locker = cluster.admin(1).await;
     wait_for(&mut locker, "SELECT COUNT(*) FROM t", 1).await;
-    run(&mut locker, "LOCK TABLES t READ").await.expect("hold the applier up");
+    run(&mut locker, "LOCK TABLES t READ").await.expect("block the applier");
     insert(&mut app, 2).await.expect("an acknowledged write");
-    run(&mut cluster.admin(1).await, "CREATE TABLE app_db.own (id INT)").await.expect("an own write");
+    run(&mut cluster.admin(1).await, "CREATE TABLE app_db.own (id INT)").await.expect("a local write");
     cluster.members[0].host.kill9();
     cluster.members[1].host.kill9();
 
@@ -420,29 +423,29 @@ async fn reading_a_memory_table_after_restart_logs_nothing_on_a_replica() {
 
 #[tokio::test]
 async fn replica_reconnects_at_max_connections() {
-    support::connection_slots::check(&MARIADB, "mariadb-places").await;
+    support::connection_slots::check(&MARIADB, "mariadb-slots").await;
 }
 
 #[tokio::test]
 async fn commit_throttle_delays_commits_and_restores_user_settings() {
-    support::throttle::check(&MARIADB, "mariadb-brake").await;
+    support::throttle::check(&MARIADB, "mariadb-throttle").await;
 }
 
 const PASSWORD_POLICY: ServerSpec = ServerSpec { server_settings: &[("plugin_load_add", "simple_password_check")], ..MARIADB };
 
 #[tokio::test]
 async fn unarchived_binlogs_are_retained_past_expiry() {
-    support::binlog_retention::check(&PASSWORD_POLICY, "mariadb-kept").await;
+    support::binlog_retention::check(&PASSWORD_POLICY, "mariadb-retention").await;
 }
 
 #[tokio::test]
 async fn accounts_have_separate_privileges_and_old_password_works_until_expiry() {
-    support::user_accounts::check(&MARIADB, "maria-people").await;
+    support::user_accounts::check(&MARIADB, "mariadb-accounts").await;
 }
 
 #[tokio::test]
 async fn lost_passwords_are_reset_and_servers_resume() {
-    support::password_reset::check(&PASSWORD_POLICY, "mariadb-renewed").await;
+    support::password_reset::check(&PASSWORD_POLICY, "mariadb-reset-login").await;
 }
 
 const USER_SETTINGS: ServerSpec = ServerSpec { server_settings: &support::user_settings::SESSION_DEFAULTS, ..MARIADB };
@@ -451,24 +454,24 @@ const USER_SETTINGS: ServerSpec = ServerSpec { server_settings: &support::user_s
 async fn user_settings_and_policies_do_not_affect_agent_sessions_or_accounts() {
     let policy =
         "INSTALL SONAME 'simple_password_check'; SET GLOBAL default_password_lifetime = 1, GLOBAL max_statement_time = 5";
-    support::user_settings::check(&USER_SETTINGS, "mariadb-habits", policy, ["DO 0", "DO 0"]).await;
+    support::user_settings::check(&USER_SETTINGS, "mariadb-settings", policy, ["DO 0", "DO 0"]).await;
 }
 
 const EVENTS: ServerSpec = ServerSpec { server_settings: &[("event-scheduler", "ON")], ..MARIADB };
 
 #[tokio::test]
 async fn writes_that_bypass_read_only_are_not_acknowledged_during_switchover() {
-    support::user_settings::read_only_bypass(&EVENTS, "mariadb-beyond").await;
+    support::user_settings::read_only_bypass(&EVENTS, "mariadb-bypass").await;
 }
 
 #[tokio::test]
 async fn consistency_check_finds_differences_without_false_alarms() {
-    support::consistency::check(&MARIADB, "mariadb-compared", ["DO 0", "DO 0"]).await;
+    support::consistency::check(&MARIADB, "mariadb-consistency", ["DO 0", "DO 0"]).await;
 }
 
 #[tokio::test]
 async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
-    support::tls::check_replication_tls(&MARIADB, "mariadb-wired").await;
+    support::tls::check_replication_tls(&MARIADB, "mariadb-tls").await;
 }
 
 #[tokio::test]

@@ -91,7 +91,7 @@ async fn init_scripts_and_root_account_work_as_in_the_official_image() {
 
 #[tokio::test]
 async fn routine_locks_are_tolerated_and_events_survive_failover() {
-    support::routine::locks_and_events(&MYSQL, "mysql-everyday").await;
+    support::routine::locks_and_events(&MYSQL, "mysql-routine").await;
 }
 
 #[tokio::test]
@@ -127,27 +127,27 @@ async fn demotion_position_is_final() {
 
 #[tokio::test]
 async fn replica_reconnects_at_max_connections() {
-    support::connection_slots::check(&MYSQL, "mysql-places").await;
+    support::connection_slots::check(&MYSQL, "mysql-slots").await;
 }
 
 #[tokio::test]
 async fn commit_throttle_delays_commits_and_restores_user_settings() {
-    support::throttle::check(&MYSQL, "mysql-brake").await;
+    support::throttle::check(&MYSQL, "mysql-throttle").await;
 }
 
 #[tokio::test]
 async fn unarchived_binlogs_are_retained_past_expiry() {
-    support::binlog_retention::check(&MYSQL, "mysql-kept").await;
+    support::binlog_retention::check(&MYSQL, "mysql-retention").await;
 }
 
 #[tokio::test]
 async fn accounts_have_separate_privileges_and_old_password_works_until_expiry() {
-    support::user_accounts::check(&MYSQL, "mysql-people").await;
+    support::user_accounts::check(&MYSQL, "mysql-accounts").await;
 }
 
 #[tokio::test]
 async fn lost_passwords_are_reset_and_servers_resume() {
-    support::password_reset::check(&MYSQL, "mysql-renewed").await;
+    support::password_reset::check(&MYSQL, "mysql-reset-login").await;
 }
 
 #[tokio::test]
@@ -155,7 +155,7 @@ async fn user_settings_and_policies_do_not_affect_agent_sessions_or_accounts() {
     let policy = "INSTALL COMPONENT 'file://component_validate_password'; SET GLOBAL authentication_policy = '*,*,', \
          GLOBAL password_require_current = ON, GLOBAL default_password_lifetime = 1";
     let writes = ["SET GLOBAL super_read_only = OFF", "SET GLOBAL super_read_only = ON"];
-    let cluster = support::user_settings::check(&USER_SETTINGS, "mysql-habits", policy, writes).await;
+    let cluster = support::user_settings::check(&USER_SETTINGS, "mysql-settings", policy, writes).await;
 
     // A driver without TLS logs in as it did before the change of primary.
     let config = &cluster.members[0].config;
@@ -184,7 +184,7 @@ async fn user_settings_and_policies_do_not_affect_agent_sessions_or_accounts() {
 async fn consistency_check_finds_differences_without_false_alarms() {
     support::consistency::check(
         &MYSQL,
-        "mysql-compared",
+        "mysql-consistency",
         ["SET GLOBAL super_read_only = OFF", "SET GLOBAL super_read_only = ON"],
     )
     .await;
@@ -192,7 +192,7 @@ async fn consistency_check_finds_differences_without_false_alarms() {
 
 #[tokio::test]
 async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
-    support::tls::check_replication_tls(&MYSQL, "mysql-wired").await;
+    support::tls::check_replication_tls(&MYSQL, "mysql-tls").await;
 }
 
 #[tokio::test]

@@ -57,7 +57,7 @@ async fn failover_under_load_loses_no_acknowledged_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_database_and_its_clone_have_the_documented_wal_sizes() {
-    let cluster = Cluster::new("pg-wal-room", 2).await;
+    let cluster = Cluster::new("pg-wal-space", 2).await;
     for member in &cluster.members {
         let sql = "SELECT current_setting('min_wal_size') || ' ' || current_setting('max_wal_size')";
         let sizes: String = sqlx::query_scalar(sql).fetch_one(&mut cluster::superuser(member.port).await).await.expect("ask");
@@ -151,7 +151,7 @@ async fn a_former_primary_with_writes_beyond_the_fork_has_diverged() {
     // Without the primary's position, the engine detects the divergence by querying the source when streaming fails.
     cluster.follow(0, true).await;
     let started = Instant::now();
-    let error = until("what the source says", async || {
+    let error = until("the source's error", async || {
         let receiver = cluster.members[0].engine.status(TIMEOUT).await.expect("status").receiver.expect("a receiver");
         if receiver.diverged { Ok(receiver.error) } else { Err(format!("{receiver:?}\n{}", cluster.logs())) }
     })
@@ -170,7 +170,7 @@ async fn the_sync_set_is_degraded_restored_and_narrowed() {
     // No replica acknowledges, so commits wait until they are released.
     cluster.follow(1, false).await;
     cluster.follow(2, false).await;
-    until("commits that wait", async || match primary.engine.status(TIMEOUT).await.expect("a look is not held up") {
+    until("commits that wait", async || match primary.engine.status(TIMEOUT).await.expect("status does not block") {
         status if status.waiting_commits >= 3 => Ok(()),
         status => Err(format!("{status:?}")),
     })
@@ -183,7 +183,7 @@ async fn the_sync_set_is_degraded_restored_and_narrowed() {
     })
     .await;
     primary.engine.probe_write(TIMEOUT).await.expect("a local write does not wait");
-    let refused = primary.engine.confirm_rule(Duration::from_millis(300)).await.expect_err("nobody acknowledges");
+    let refused = primary.engine.confirm_rule(Duration::from_millis(300)).await.expect_err("no replica acknowledges");
     assert_eq!(refused.fault, Fault::Timeout, "{refused}");
     primary.engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
     writers.progress(50, "degraded").await;
@@ -196,27 +196,27 @@ async fn the_sync_set_is_degraded_restored_and_narrowed() {
     let min_lsn = primary.engine.confirm_rule(TIMEOUT).await.expect("the rule is in force");
     for index in [1, 2] {
         let received = cluster.members[index].engine.status(TIMEOUT).await.expect("status").position;
-        assert!(received.contains(&min_lsn), "k = 2: both hold the floor {min_lsn}, not {received}");
+        assert!(received.contains(&min_lsn), "with two acks, both replicas need {min_lsn}, not {received}");
     }
     // An excluded replica cannot reattach by itself.
     primary.engine.set_rule(&primary.rule(1, 3), TIMEOUT).await.expect("set the rule");
-    let mut rewind = tls::plain_login(primary.port).await.expect("a session as pg_rewind has one");
+    let mut rewind = tls::plain_login(primary.port).await.expect("a session like pg_rewind's");
     primary.engine.exclude(MemberId(2), TIMEOUT).await.expect("exclude");
-    sqlx::raw_sql("SELECT 1").execute(&mut rewind).await.expect("what cannot acknowledge goes on");
+    sqlx::raw_sql("SELECT 1").execute(&mut rewind).await.expect("a session that cannot acknowledge survives");
     drop(rewind);
     tokio::time::sleep(Duration::from_millis(500)).await;
     let attached = primary.engine.attached(TIMEOUT).await.expect("attached");
     assert!(attached.iter().all(|replica| replica.member != MemberId(2)), "{attached:?}");
     writers.progress(50, "with one replica").await;
     primary.engine.include(MemberId(2), TIMEOUT).await.expect("include");
-    primary.engine.include(MemberId(9), TIMEOUT).await.expect("include a newcomer");
+    primary.engine.include(MemberId(9), TIMEOUT).await.expect("include a new member");
     cluster.wait_attached(0).await;
     // Whichever replica is promoted has the minimum promotion position.
     let min_lsn = cluster.members[0].engine.confirm_rule(TIMEOUT).await.expect("the rule is in force");
     cluster.members[0].kill_tree();
     cluster.fail_over().await;
     let position = cluster.members[cluster.primary].engine.status(TIMEOUT).await.expect("status").position;
-    assert!(position.contains(&min_lsn), "{position} lacks the floor {min_lsn}");
+    assert!(position.contains(&min_lsn), "{position} lacks the minimum position {min_lsn}");
     writers.port.store(u64::from(cluster.members[cluster.primary].port), Ordering::Relaxed);
     println!("{} acknowledged writes, none lost", writers.verify().await);
 }
@@ -234,7 +234,7 @@ async fn a_frozen_replica_receives_nothing_after_a_restart() {
     replica.host.start(&replica.engine).await;
     tokio::time::sleep(Duration::from_millis(500)).await;
     let again = replica.freeze().await.position;
-    assert_eq!(again, frozen, "nothing was received, and nothing that was held is missing");
+    assert_eq!(again, frozen, "the frozen position is unchanged");
     let status = replica.engine.status(TIMEOUT).await.expect("status");
     assert!(!status.writable && !status.open && status.receiver.is_none(), "{status:?}");
     assert!(app(replica.port).await.is_err(), "a started server is closed to clients");
@@ -251,7 +251,7 @@ async fn a_frozen_replica_receives_nothing_after_a_restart() {
     primary.kill_tree();
     primary.host.start(&primary.engine).await;
     let replayed = primary.freeze().await.position;
-    assert!(app(primary.port).await.is_err(), "closed until it is appointed");
+    assert!(app(primary.port).await.is_err(), "closed until promotion");
     let started = Instant::now();
     primary.engine.promote(&primary.rule(1, 2), TIMEOUT).await.expect("promote in place");
     println!("restart in place: promoted in {:?}", started.elapsed());
@@ -280,7 +280,7 @@ async fn faults_are_classified() {
         }
         assert!(clients.len() < 200, "no limit");
     }
-    primary.engine.status(TIMEOUT).await.expect("a look with all client slots taken");
+    primary.engine.status(TIMEOUT).await.expect("status with all client slots taken");
     primary.engine.probe_connect(TIMEOUT).await.expect("a reserved slot");
     primary.engine.probe_write(TIMEOUT).await.expect("a write with all client slots taken");
     for client in clients {
@@ -295,14 +295,14 @@ async fn faults_are_classified() {
     let hang = primary.engine.probe_connect(Duration::from_millis(300)).await.expect_err("a hang");
     assert_eq!(hang.fault, Fault::Timeout, "{hang}");
     primary.host.resume();
-    primary.engine.probe_connect(TIMEOUT).await.expect("it goes on");
+    primary.engine.probe_connect(TIMEOUT).await.expect("the server has resumed");
     primary.engine.knock(TIMEOUT).await.expect("it answers");
     let twice = {
         primary.stop().await;
         primary.engine.initialise(&primary.host, &[MemberId(1)]).await.expect_err("in use")
     };
     assert_eq!(twice.fault, Fault::Refused, "{twice}");
-    let gone = primary.engine.status(TIMEOUT).await.expect_err("nobody listens");
+    let gone = primary.engine.status(TIMEOUT).await.expect_err("a closed port");
     assert_eq!(gone.fault, Fault::Unreachable, "{gone}");
 }
 
@@ -316,7 +316,7 @@ async fn server_with_lowered_settings_starts_with_the_required_values() {
     let engine = Postgres::new(Config { server_settings: lower, ..config(&replica.host, replica.id, replica.port) });
     let engine = engine.expect("an engine");
     replica.host.launch(&engine).await;
-    until("it ends", async || replica.host.pid().map_or(Ok(()), |pid| Err(format!("{pid} runs")))).await;
+    until("the server to exit", async || replica.host.pid().map_or(Ok(()), |pid| Err(format!("{pid} runs")))).await;
     engine.heed(&replica.host.log_tail());
     replica.host.start(&engine).await;
 }
@@ -341,14 +341,14 @@ async fn replica_with_lower_settings_than_its_primary_reports_it_and_recovers_on
     let replica = &cluster.members[0];
     replica.host.start(&replica.engine).await;
     cluster.follow(0, true).await;
-    until("the replica to say why", async || match replica.engine.status(TIMEOUT).await.expect("status").receiver {
+    until("the replica to report the cause", async || match replica.engine.status(TIMEOUT).await.expect("status").receiver {
         Some(receiver) if receiver.connected && receiver.error.contains("max_connections") => Ok(()),
         other => Err(format!("{other:?}")),
     })
     .await;
     replica.stop().await;
     replica.host.launch(&replica.engine).await;
-    until("it ends", async || replica.host.pid().map_or(Ok(()), |pid| Err(format!("{pid} runs")))).await;
+    until("the server to exit", async || replica.host.pid().map_or(Ok(()), |pid| Err(format!("{pid} runs")))).await;
     replica.engine.heed(&replica.host.log_tail());
     replica.host.start(&replica.engine).await;
     cluster.follow(0, true).await;

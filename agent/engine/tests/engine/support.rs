@@ -101,9 +101,9 @@ impl TestHost {
         self.dir.real_path(path)
     }
 
-    /// Expands a setting such as `{elsewhere}/redo` to a directory next to the data directory, and creates it.
+    /// Expands a setting such as `{volume}/redo` to a directory next to the data directory, and creates it.
     pub(crate) fn expand(&self, value: &str) -> String {
-        let Some(name) = value.strip_prefix("{elsewhere}/") else { return value.to_owned() };
+        let Some(name) = value.strip_prefix("{volume}/") else { return value.to_owned() };
         let dir = self.member_dir().join(name);
         create_dir(&self.real_path(&dir));
         dir.display().to_string()

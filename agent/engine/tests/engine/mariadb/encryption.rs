@@ -10,7 +10,7 @@ use crate::support::sql::{query_int, run, wait_for};
 const ENCRYPTED: ServerSpec = ServerSpec {
     server_settings: &[
         ("plugin_load_add", "file_key_management"),
-        ("file_key_management_filename", "{elsewhere}/keys"),
+        ("file_key_management_filename", "{volume}/keys"),
         ("innodb_encrypt_tables", "ON"),
         ("innodb_encrypt_log", "ON"),
     ],
@@ -23,7 +23,7 @@ const KEYS: &str = "1;a7addd9adea9978fda19f21e6be987880e68ac92632ca052e5bb42b1a5
 async fn encrypted_tables_are_cloned() {
     let cluster = Cluster::empty(&ENCRYPTED, "mariadb-encrypted", 2);
     for member in &cluster.members {
-        let keys = member.host.real_path(Path::new(&member.host.expand("{elsewhere}/keys")));
+        let keys = member.host.real_path(Path::new(&member.host.expand("{volume}/keys")));
         fs::remove_dir(&keys).and_then(|()| fs::write(&keys, KEYS)).expect("a file with keys");
     }
     cluster.bootstrap().await;

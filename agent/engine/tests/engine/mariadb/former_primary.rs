@@ -38,8 +38,8 @@ async fn fail_over(cluster: &Cluster) -> bool {
 #[tokio::test]
 async fn former_primary_discards_unacknowledged_writes_and_follows_without_reclone() {
     let cluster = with_waiting_commit("mariadb-unacknowledged").await;
-    assert!(fail_over(&cluster).await, "a person can read what was given up");
-    cluster.follow(0, 1, true).await.expect("it holds no more than its successor");
+    assert!(fail_over(&cluster).await, "the discarded transactions are saved");
+    cluster.follow(0, 1, true).await.expect("the former primary is not ahead of the new one");
     // The discarded row holds no lock.
     insert(&mut cluster.client(1).await, 2).await.expect("write");
     let mut reader = cluster.admin(0).await;
@@ -52,11 +52,11 @@ async fn binlog_is_not_truncated_if_an_unacknowledged_row_was_committed() {
     let cluster = with_waiting_commit("mariadb-killed-commit").await;
     let mut admin = cluster.admin(0).await;
     let waiter = query_int(&mut admin, "SELECT id FROM information_schema.processlist WHERE state LIKE '%semi-sync ACK%'").await;
-    run(&mut admin, &format!("KILL {waiter}")).await.expect("as a person does with a session that hangs");
+    run(&mut admin, &format!("KILL {waiter}")).await.expect("kill the blocked session");
     wait_for(&mut admin, "SELECT COUNT(*) FROM t", 2).await;
     run(&mut admin, "FLUSH LOCAL ENGINE LOGS").await.expect("the commit is on the disk");
-    assert!(!fail_over(&cluster).await, "its log stays whole");
-    let error = cluster.follow(0, 1, true).await.expect_err("it holds more");
+    assert!(!fail_over(&cluster).await, "the binlog is not truncated");
+    let error = cluster.follow(0, 1, true).await.expect_err("the member is ahead of the primary");
     assert_eq!(error.fault, Fault::Diverged, "{error}");
 }
 

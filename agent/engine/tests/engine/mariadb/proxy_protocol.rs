@@ -26,7 +26,7 @@ async fn server_sees_the_client_address_behind_a_router() {
         let (mut client, _) = listener.accept().await.expect("a client");
         let mut server = TcpStream::connect(("127.0.0.1", port)).await.expect("connect");
         // The header that the router sends.
-        server.write_all(b"PROXY TCP4 10.9.8.7 10.0.0.1 40000 3307\r\n").await.expect("say who comes");
+        server.write_all(b"PROXY TCP4 10.9.8.7 10.0.0.1 40000 3307\r\n").await.expect("send the PROXY header");
         let _ended = copy_bidirectional(&mut client, &mut server).await;
     });
     let mut client = connect(&via_router, MySqlSslMode::Disabled, "app", "app", true).await.expect("connect as the application");

@@ -18,7 +18,7 @@ async fn external(cluster: &Cluster, index: usize, other: usize) -> Box<dyn Exte
     let (login, password) = ("regent".to_owned(), Secret::new(MARIADB.admin_password));
     let (host, port) = ("127.0.0.1".to_owned(), other.config.port);
     let source = SourceEndpoint { host, port, login, password, is_site: true, closed_by_hand: false };
-    member.engine.outside(&source).expect("a server that can be followed")
+    member.engine.outside(&source).expect("an external primary")
 }
 
 /// Sync markers and replication accounts are logged as rows, and those rows differ between the sites.
@@ -31,7 +31,7 @@ async fn internal_writes_replicate_between_sites() {
     let (first_site, second_site) = ([MemberId(1), MemberId(2)], [MemberId(3)]);
 
     let site = external(&cluster, 2, 0).await;
-    site.admit(&second_site).await.expect("let m3 in");
+    site.admit(&second_site).await.expect("admit m3");
     let copy = &cluster.members[2];
     assert!(site.copy(&copy.host, &second_site).await.expect("copy the first site"));
     copy.host.swap_in().await;
@@ -44,7 +44,7 @@ async fn internal_writes_replicate_between_sites() {
     let Demoted::Fenced(position) = cluster.engine(0).demote(TIMEOUT).await.expect("demote") else { panic!("not fenced") };
     cluster.freeze(2, Some(&position)).await;
     cluster.engine(2).promote(&SyncRule::none(), TIMEOUT).await.expect("promote m3");
-    external(&cluster, 0, 2).await.admit(&first_site).await.expect("let the first site in");
+    external(&cluster, 0, 2).await.admit(&first_site).await.expect("admit the first site");
     cluster.follow(0, 2, false).await.expect("follow the second site");
     insert(&mut cluster.client(2).await, 2).await.expect("write at the second site");
     wait_for(&mut cluster.admin(0).await, "SELECT COUNT(*) FROM app_db.t", 2).await;

@@ -27,12 +27,12 @@ async fn former_primary_discards_unacknowledged_writes_and_follows_without_reclo
     former.engine.start_behind(&former.host, former.engine.start(), &cluster.position(1).await).await.expect("start the server");
     former.host.wait_ready(&*former.engine).await;
     former.engine.recover(&former.host, TIMEOUT).await.expect("recover");
-    cluster.follow(0, 1, true).await.expect("it holds no more than its successor");
+    cluster.follow(0, 1, true).await.expect("the former primary is not ahead of the new one");
     insert(&mut cluster.client(1).await, 9).await.expect("write");
     let mut reader = cluster.admin(0).await;
     wait_for(&mut reader, "SELECT COUNT(*) FROM app_db.t", 2).await;
     let data = former.host.real_path(&former.host.data_dir());
-    assert!(data.join("unacknowledged.binlog").exists(), "a person can read what was given up");
+    assert!(data.join("unacknowledged.binlog").exists(), "the discarded transactions are saved");
 }
 
 #[tokio::test]

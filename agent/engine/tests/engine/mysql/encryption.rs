@@ -48,7 +48,7 @@ async fn encrypted_tables_are_included_in_clones_and_base_backups() {
         assert_eq!(query_int(&mut reader, is_encrypted).await, 1);
     }
 
-    cluster.engine(1).admit_clients(true, TIMEOUT).await.expect("a donor admits the copier");
+    cluster.engine(1).admit_clients(true, TIMEOUT).await.expect("open the donor to the clone");
     let host = replica.host.sibling("base");
     let [port, admin_port] = [cluster.ports.server(2), cluster.ports.admin(2)];
     let config = Config { data_dir: host.data_dir(), run_dir: host.run_dir(), port, admin_port, ..replica.config.clone() };
@@ -57,7 +57,7 @@ async fn encrypted_tables_are_included_in_clones_and_base_backups() {
     temporary.copy(&host, &cluster.donor(1)).await.expect("copy the replica");
     host.swap_in().await;
     host.start(&server).await;
-    temporary.detach(TIMEOUT).await.expect("forget the primary");
+    temporary.detach(TIMEOUT).await.expect("detach from the primary");
     assert!(temporary.read_all(TIMEOUT).await.expect("read all") > 1);
     host.kill9();
 

@@ -41,9 +41,9 @@ async fn faults_are_classified() {
     let timeout = Duration::from_millis(300);
     assert_eq!(member.engine.status(timeout).await.expect_err("a stopped server").fault, Fault::Timeout);
     assert_eq!(member.engine.probe_connect(timeout).await.expect_err("a stopped server").fault, Fault::Timeout);
-    assert_in_time!(started.elapsed() < 10 * SECOND, "the deadline was not kept: {:?}", started.elapsed());
+    assert_in_time!(started.elapsed() < 10 * SECOND, "the deadline was exceeded: {:?}", started.elapsed());
     member.host.resume();
-    member.engine.status(TIMEOUT).await.expect("it goes on");
+    member.engine.status(TIMEOUT).await.expect("the server has resumed");
     member.host.kill9();
     assert_eq!(member.engine.status(TIMEOUT).await.expect_err("no server").fault, Fault::Unreachable);
     assert_eq!(member.engine.probe_connect(TIMEOUT).await.expect_err("no server").fault, Fault::Unreachable);
@@ -54,7 +54,7 @@ async fn faults_are_classified() {
         std::fs::write(path, include_str!("../support/x509v1.pem")).expect("another certificate");
     }
     member.host.start(&*member.engine).await;
-    member.engine.probe_connect(TIMEOUT).await.expect("by the key of the server, without TLS");
+    member.engine.probe_connect(TIMEOUT).await.expect("log in with the server's public key, without TLS");
     member.host.kill9();
 
     let owned = Config { server_settings: vec![("skip-log-bin".into(), "1".into())], ..member.config.clone() };

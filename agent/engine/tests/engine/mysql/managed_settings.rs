@@ -32,7 +32,7 @@ fn different_value(value: &str) -> String {
 
 #[tokio::test]
 async fn persisted_values_do_not_override_managed_settings() {
-    let cluster = Cluster::serving(&MYSQL, "mysql-owned", 1).await;
+    let cluster = Cluster::serving(&MYSQL, "mysql-managed", 1).await;
     let host = &cluster.members[0].host;
     host.kill9();
     cluster.start(0).await;
@@ -49,5 +49,5 @@ async fn persisted_values_do_not_override_managed_settings() {
     cluster.start(0).await;
     let mut admin = cluster.admin(0).await;
     assert_eq!(managed_values(&mut admin).await, before);
-    assert_eq!(query_int(&mut admin, "SELECT @@GLOBAL.long_query_time = 3").await, 1, "what is not Regent's own counts");
+    assert_eq!(query_int(&mut admin, "SELECT @@GLOBAL.long_query_time = 3").await, 1, "unmanaged settings apply");
 }

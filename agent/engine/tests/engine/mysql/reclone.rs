@@ -12,11 +12,11 @@ use crate::support::wait::TIMEOUT;
 /// Puts logs and system tablespaces outside the data directory.
 const SPLIT_DIRS: ServerSpec = ServerSpec {
     server_settings: &[
-        ("innodb_log_group_home_dir", "{elsewhere}/redo"),
-        ("innodb_undo_directory", "{elsewhere}/undo"),
-        ("innodb-data-home-dir", "{elsewhere}/system"),
-        ("innodb_doublewrite_dir", "{elsewhere}/double"),
-        ("innodb_temp_tablespaces_dir", "{elsewhere}/temporary"),
+        ("innodb_log_group_home_dir", "{volume}/redo"),
+        ("innodb_undo_directory", "{volume}/undo"),
+        ("innodb-data-home-dir", "{volume}/system"),
+        ("innodb_doublewrite_dir", "{volume}/double"),
+        ("innodb_temp_tablespaces_dir", "{volume}/temporary"),
         ("max_allowed_packet", "1M"),
     ],
     ..MYSQL
@@ -25,14 +25,14 @@ const SPLIT_DIRS: ServerSpec = ServerSpec {
 #[tokio::test]
 async fn clone_of_a_replica_starts_detached_and_follows_the_primary() {
     let cluster = Cluster::serving(&SPLIT_DIRS, "mysql-copy", 3).await;
-    cluster.engine(1).admit_clients(true, TIMEOUT).await.expect("a donor admits the copier");
+    cluster.engine(1).admit_clients(true, TIMEOUT).await.expect("open the donor to the clone");
     insert(&mut cluster.client(0).await, 1).await.expect("write");
     wait_for(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM app_db.t", 1).await;
     // The local data directory is corrupt, so a scratch server runs the clone.
     let broken = &cluster.members[2];
     let origin = broken.engine.status(TIMEOUT).await.expect("status").origin;
     broken.host.kill9();
-    let volume = |name: &str| broken.host.real_path(Path::new(&broken.host.expand(&format!("{{elsewhere}}/{name}"))));
+    let volume = |name: &str| broken.host.real_path(Path::new(&broken.host.expand(&format!("{{volume}}/{name}"))));
     std::fs::write(volume("system").join("ibdata1"), b"nothing").expect("break the data");
     let reports = broken.host.progress_log().len();
     cluster.reclone(2, 1).await;
@@ -45,7 +45,7 @@ async fn clone_of_a_replica_starts_detached_and_follows_the_primary() {
     assert_eq!(query_int(&mut cluster.admin(2).await, rows).await, query_int(&mut cluster.admin(0).await, rows).await);
     let status = broken.engine.status(TIMEOUT).await.expect("status");
     assert!(!status.writable && !status.open, "{status:?}");
-    assert_ne!(status.origin, origin, "a copy has an identity of its own");
+    assert_ne!(status.origin, origin, "a clone has its own identity");
     assert_eq!(status.position, cluster.position(0).await);
     cluster.follow(2, 0, true).await.expect("follow the primary");
     insert(&mut cluster.client(0).await, 2).await.expect("write");
@@ -53,7 +53,7 @@ async fn clone_of_a_replica_starts_detached_and_follows_the_primary() {
     // A copy that cannot fit is refused before anything is touched.
     let huge = Donor { bytes: Some(u64::MAX / 2), ..cluster.donor(0) };
     broken.host.kill9();
-    let error = broken.engine.reclone(&broken.host, &huge).await.expect_err("a copy without room");
+    let error = broken.engine.reclone(&broken.host, &huge).await.expect_err("a clone without enough disk space");
     assert_eq!(error.fault, Fault::DiskFull, "{error}");
     // A clone from an unreachable donor fails, and the old data directory still starts.
     let error = broken

@@ -48,7 +48,7 @@ async fn kill_mid_transaction(test: &str, m2_has_all: bool) -> (Cluster, [Frozen
             assert_eq!(committed.expect("the client's task").is_ok(), m2_has_all, "acknowledged without a replica");
             return (cluster, frozen);
         }
-        println!("this test stood still while the transaction went on (whole: {complete:?}): once more");
+        println!("the fault came too late (complete: {complete:?}); retrying");
     }
     panic!("the fault came too late five times");
 }
@@ -60,13 +60,17 @@ async fn promotion_does_not_wait_for_a_partial_transaction() {
     cluster.engine(1).promote(&SyncRule { required_acks: 0, ..cluster.rule(1) }, TIMEOUT).await.expect("promote");
     let mut app = cluster.client(1).await;
     insert(&mut app, 2).await.expect("a write on the new primary");
-    assert_eq!(query_int(&mut app, "SELECT COUNT(*) FROM big").await, 0, "a part of it is there");
+    assert_eq!(query_int(&mut app, "SELECT COUNT(*) FROM big").await, 0, "the transaction is partly applied");
     assert!(cluster.position(1).await.contains(&frozen.position));
     // The other replica must not complete the partial transaction with later events.
     cluster.follow(2, 1, true).await.expect("follow");
     let mut third = cluster.admin(2).await;
     wait_for(&mut third, "SELECT COUNT(*) FROM app_db.t", 2).await;
-    assert_eq!(query_int(&mut third, "SELECT COUNT(*) FROM app_db.big").await, 0, "a part of it is on the other replica");
+    assert_eq!(
+        query_int(&mut third, "SELECT COUNT(*) FROM app_db.big").await,
+        0,
+        "the transaction is partly applied on the other replica"
+    );
     cluster.rejoin(0, 1).await;
     wait_for(&mut cluster.admin(0).await, "SELECT COUNT(*) FROM app_db.t", 2).await;
 
@@ -126,19 +130,19 @@ async fn an_acknowledged_transaction_survives_unapplied_in_the_relay_log() {
     cluster.follow(2, 1, true).await.expect("m3 follows m2");
     let mut locker = cluster.admin(2).await;
     wait_for(&mut locker, "SELECT COUNT(*) FROM app_db.t", 3).await;
-    run(&mut locker, "LOCK TABLES app_db.t READ").await.expect("hold up the applier");
+    run(&mut locker, "LOCK TABLES app_db.t READ").await.expect("block the applier");
     insert(&mut cluster.client(1).await, 4).await.expect("write");
     let written = cluster.position(1).await;
     cluster.wait_position(2, &written).await;
     cluster.members[1].host.kill9();
     let moved = Upstream { port: cluster.ports.unused(), primary_position: Some(written.clone()), ..cluster.upstream(1, true) };
-    cluster.engine(2).follow(&moved, TIMEOUT).await.expect("point at another source, even if nobody is there");
-    assert!(cluster.position(2).await.contains(&written), "the change of source forgot what was received");
+    cluster.engine(2).follow(&moved, TIMEOUT).await.expect("follow an unreachable source");
+    assert!(cluster.position(2).await.contains(&written), "the change of source discarded received transactions");
     let refused = cluster.engine(2).promote(&SyncRule::none(), 3 * SECOND).await.expect_err("promote before all is applied");
     assert!(refused.fault.is_refusal() || refused.fault == Fault::Timeout, "{refused}");
     let status = cluster.status(2).await;
     assert!(!status.writable && !status.open, "{status:?}");
-    run(&mut locker, "UNLOCK TABLES").await.expect("let the applier go");
+    run(&mut locker, "UNLOCK TABLES").await.expect("unblock the applier");
     cluster.engine(2).promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     assert_eq!(query_int(&mut cluster.client(2).await, "SELECT COUNT(*) FROM t").await, 4);
 }
@@ -147,7 +151,7 @@ async fn an_acknowledged_transaction_survives_unapplied_in_the_relay_log() {
 async fn a_replay_is_not_over_while_its_last_transaction_is_being_applied() {
     let cluster = Cluster::serving(&MYSQL, "mysql-last", 2).await;
     let (engine, host) = (cluster.engine(1), &cluster.members[1].host);
-    let poll = async || engine.alone().expect("it restores").replayed(host, TIMEOUT).await.expect("look");
+    let poll = async || engine.alone().expect("temporary server operations").replayed(host, TIMEOUT).await.expect("poll");
     let (mut locker, mut replica) = (cluster.admin(1).await, cluster.admin(1).await);
     let mut client = cluster.client(0).await;
     insert(&mut client, 1).await.expect("write");
@@ -161,7 +165,7 @@ async fn a_replay_is_not_over_while_its_last_transaction_is_being_applied() {
     assert!(!blocked.is_over);
 
     run(&mut locker, "UNLOCK TABLES").await.expect("unlock");
-    until_within(TIMEOUT, "it is over, and has shown its work", async || {
+    until_within(TIMEOUT, "the replay has ended and reported progress", async || {
         let now = poll().await;
         if now.is_over && now.work > blocked.work { Ok(()) } else { Err(format!("{now:?}")) }
     })

@@ -31,7 +31,7 @@ async fn fence_closes_sessions_and_releases_no_waiting_commit() {
     println!("local write {write:.1?}; fence with a waiting commit answered in {:.1?}", started.elapsed());
     assert!(insert(&mut idle, 3).await.is_err(), "a client wrote after the fence");
     assert!(cluster.try_client(0).await.is_err(), "a client got in after the fence");
-    assert_eq!(query_int(&mut cluster.admin(0).await, "SELECT COUNT(*) FROM t").await, 1, "the fence committed what waited");
+    assert_eq!(query_int(&mut cluster.admin(0).await, "SELECT COUNT(*) FROM t").await, 1, "the fence released a waiting commit");
     cluster.members[0].host.kill9();
 
     // Without waiting commits, the fence needs no kill.
@@ -72,7 +72,7 @@ async fn degrading_releases_commits_and_return_to_sync_needs_an_acknowledged_mar
     cluster.follow(1, 0, true).await.expect("follow");
     primary.set_rule(&cluster.rule(0), TIMEOUT).await.expect("rule");
     let min_position = primary.confirm_rule(TIMEOUT).await.expect("confirm");
-    assert!(cluster.position(1).await.contains(&min_position), "the replica lacks the floor");
+    assert!(cluster.position(1).await.contains(&min_position), "the replica lacks the minimum position");
     // Leave and rejoin the sync set. The flag is in effect when `follow` returns.
     for acknowledges in [false, true] {
         cluster.follow(1, 0, acknowledges).await.expect("follow");
@@ -101,7 +101,7 @@ async fn an_excluded_member_cannot_acknowledge_until_it_is_included() {
     assert!(primary.attached(TIMEOUT).await.expect("attached").is_empty());
     assert!(hangs(&mut cluster.client(0).await, 1).await, "an excluded member acknowledged");
     tokio::time::sleep(Duration::from_millis(1500)).await;
-    assert!(primary.attached(TIMEOUT).await.expect("attached").is_empty(), "it came back by itself");
+    assert!(primary.attached(TIMEOUT).await.expect("attached").is_empty(), "the excluded member reconnected");
 
     primary.include(MemberId(3), TIMEOUT).await.expect("include a new member");
     // A later password policy that Regent's password violates must not lock a member out.
@@ -112,7 +112,7 @@ async fn an_excluded_member_cannot_acknowledge_until_it_is_included() {
     insert(&mut cluster.client(0).await, 2).await.expect("acknowledged again");
     let mut admin = cluster.admin(0).await;
     wait_for(&mut admin, "SELECT COUNT(*) FROM app_db.t", 2).await;
-    assert_eq!(before.missing_from(&cluster.position(0).await), Some(2), "accounts left a trace in the history");
+    assert_eq!(before.missing_from(&cluster.position(0).await), Some(2), "account changes reached the binlog");
     // The new member's account was created outside the binlog, so the other server creates it on promotion.
     cluster.members[0].host.kill9();
     cluster.freeze(1, None).await;

@@ -41,7 +41,7 @@ fn slow_down(machine: &TestDir) {
     let built = Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(real("/slow.so")).arg(&source).status().expect("run cc");
     assert!(built.success(), "{built}");
     let server = machine.real_path(&machine.binary("mysqld"));
-    fs::rename(&server, server.with_extension("real")).expect("put it aside");
+    fs::rename(&server, server.with_extension("real")).expect("rename the binary");
     fs::write(&server, "#!/bin/sh\nLD_PRELOAD=/slow.so exec \"$0.real\" \"$@\"\n").expect("write");
     fs::set_permissions(&server, fs::Permissions::from_mode(0o755)).expect("a program");
 }
@@ -49,7 +49,7 @@ fn slow_down(machine: &TestDir) {
 #[tokio::test]
 #[ignore = "takes some minutes: make patience"]
 async fn clone_of_many_tables_does_not_time_out_while_syncing() {
-    let cluster = Cluster::multi_machine(&MYSQL, "mysql-patient", 2, slow_down);
+    let cluster = Cluster::multi_machine(&MYSQL, "mysql-slow-volume", 2, slow_down);
     cluster.bootstrap().await;
     let mut app = cluster.client(0).await;
     for table in 0..150 {

@@ -35,7 +35,7 @@ impl Consumer {
         ]);
         command.args(["--slot=reader", "--start", "--file=-", "--no-loop", "--status-interval=1", "--fsync-interval=1"]);
         command.args(["--option=include-xids=0", "--option=skip-empty-xacts=1"]).env("PGPASSWORD", "ad'min\\1");
-        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("start the reader");
+        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("start the consumer");
         let (lines, all) = (BufReader::new(child.stdout.take().expect("its output")).lines(), Arc::clone(received));
         std::thread::spawn(move || {
             for line in lines.map_while(Result::ok) {
@@ -49,9 +49,9 @@ impl Consumer {
 
     /// Waits for all `wanted` rows. Meanwhile it polls the attached replicas, as the agent does.
     async fn wait_for(&mut self, cluster: &Cluster, wanted: &BTreeSet<i64>) {
-        until("a reader that has everything", async || {
+        until("the consumer to catch up", async || {
             cluster.members[cluster.primary].engine.attached(TIMEOUT).await.expect("attached");
-            if self.child.try_wait().expect("look at the reader").is_some() {
+            if self.child.try_wait().expect("poll the consumer").is_some() {
                 *self = Self::start(cluster, &Arc::clone(&self.received));
             }
             let missing = wanted.difference(&self.received.lock().expect("lock")).count();
@@ -124,7 +124,7 @@ async fn replace_primary(cluster: &mut Cluster, round: usize) {
             cluster.members[old].signal_tree(Signal::STOP);
             for index in cluster.replicas() {
                 let port = cluster.members[index].port;
-                until("a question that nobody answers", async || {
+                until("an unanswered request", async || {
                     let sql = "SELECT coalesce(max(wait_event), '') FROM pg_stat_activity WHERE backend_type = 'slotsync worker'";
                     let row = sqlx::raw_sql(sql).fetch_one(&mut superuser(port).await).await.expect("what it waits for");
                     let event = row.get_unchecked::<String, _>(0);
@@ -147,7 +147,7 @@ async fn replace_primary(cluster: &mut Cluster, round: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cdc_consumer_gets_exactly_the_committed_rows_across_failovers() {
-    let mut cluster = Cluster::new("pg-captured", 3).await;
+    let mut cluster = Cluster::new("pg-cdc", 3).await;
     restart_all(&mut cluster).await;
     let mut admin = login(cluster.members[cluster.primary].port, "regent", "ad'min\\1").await.expect("as the superuser");
     sqlx::raw_sql(FAILOVER_SLOT).execute(&mut admin).await.expect("a slot that survives");
@@ -179,7 +179,7 @@ async fn cdc_consumer_gets_exactly_the_committed_rows_across_failovers() {
         let mut replica = superuser(cluster.members[old].port).await;
         let left = "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT synced";
         let left = sqlx::raw_sql(left).fetch_one(&mut replica).await.expect("slots").get_unchecked::<i64, _>(0);
-        assert_eq!(left, 0, "a slot that nobody reads is left on a former primary");
+        assert_eq!(left, 0, "an unused slot is left on a former primary");
     }
     let acknowledged = Arc::clone(&writers.acknowledged);
     writers.verify().await;

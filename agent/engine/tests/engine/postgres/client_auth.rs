@@ -47,7 +47,7 @@ async fn cert_login(port: u16, [_, certificate, key]: &[String; 3]) -> Result<Pg
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn user_rules_apply_only_if_valid_and_the_server_is_open() {
     let (dir, ports, files) =
-        (TestDir::new(EngineKind::Postgres, "pg-ruled"), Ports::reserve(), tempfile::tempdir().expect("files"));
+        (TestDir::new(EngineKind::Postgres, "pg-client-auth"), Ports::reserve(), tempfile::tempdir().expect("files"));
     let (host, port, file) = (TestHost::new(&dir, "m1"), ports.server(0), files.path().join("rules"));
     let write_rules = |rules: &str| std::fs::write(&file, rules).expect("the rules");
     write_rules(RULES);
@@ -65,19 +65,19 @@ async fn user_rules_apply_only_if_valid_and_the_server_is_open() {
         engine.recover(&host, TIMEOUT).await.expect("recover");
         engine.shown(&host, TIMEOUT).await.expect("offer TLS");
         engine.freeze(&host, None, TIMEOUT).await.expect("freeze");
-        assert!(app(port).await.is_err(), "a server that is closed lets somebody in");
+        assert!(app(port).await.is_err(), "a closed server admitted a client");
         engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
-        app(port).await.expect("let in as soon as it serves");
+        app(port).await.expect("log in once the server is open");
     };
     let poll =
-        async |engine: &Postgres| engine.tend_clients(&host, TIMEOUT).await.expect("look").trouble.map(|error| error.to_string());
+        async |engine: &Postgres| engine.tend_clients(&host, TIMEOUT).await.expect("poll").trouble.map(|error| error.to_string());
     let problem = async || poll(&engine).await;
     // A restarted agent finds the server running, and toggles the TLS requirement for members.
     let new_agent = async || {
         let new = Postgres::new(config.clone()).expect("an engine");
-        let message = until("the wrong line", async || poll(&new).await.ok_or_else(|| "no trouble".to_owned())).await;
+        let message = until("the wrong line", async || poll(&new).await.ok_or_else(|| "no error".to_owned())).await;
         for required in [false, true] {
-            new.demand_tls(&host, required, TIMEOUT).await.expect("change how members come");
+            new.demand_tls(&host, required, TIMEOUT).await.expect("change the members' TLS requirement");
         }
         message
     };
@@ -86,30 +86,30 @@ async fn user_rules_apply_only_if_valid_and_the_server_is_open() {
     serve(&engine).await;
     assert_eq!(problem().await, None);
     sqlx::raw_sql(ROLES).execute(&mut superuser(port).await).await.expect("accounts");
-    cert_login(port, &alice).await.expect("by her certificate");
-    assert!(cert_login(port, &certificate("alice@example.org")).await.is_err(), "of a CA that nobody knows");
-    login(port, "legacy", "oldpw").await.expect("by an old password");
-    assert!(login(port, "bob", "bob").await.is_err(), "no rule is for him");
-    engine.demand_tls(&host, true, TIMEOUT).await.expect("demand TLS of members");
-    app(port).await.expect("let in still");
+    cert_login(port, &alice).await.expect("log in with a client certificate");
+    assert!(cert_login(port, &certificate("alice@example.org")).await.is_err(), "a certificate from an unknown CA");
+    login(port, "legacy", "oldpw").await.expect("log in with an MD5 password");
+    assert!(login(port, "bob", "bob").await.is_err(), "no rule matches the user");
+    engine.demand_tls(&host, true, TIMEOUT).await.expect("require TLS for members");
+    app(port).await.expect("the login still works");
 
     // The first line alone would admit every account.
     write_rules("host all all all md5\nhost all all nowhere//1 md5\n");
-    let message = until("the wrong line", async || problem().await.ok_or_else(|| "no trouble".to_owned())).await;
+    let message = until("the wrong line", async || problem().await.ok_or_else(|| "no error".to_owned())).await;
     assert!(message.contains("line 2: ") && message.contains("previous rules"), "{message}");
     assert!(new_agent().await.contains("previous rules"));
-    cert_login(port, &alice).await.expect("let in still");
-    assert!(login(port, "bob", "bob").await.is_err(), "a wrong file is in force");
+    cert_login(port, &alice).await.expect("the login still works");
+    assert!(login(port, "bob", "bob").await.is_err(), "an invalid file was applied");
     host.ask(Rpc::Stop { how: StopMode::Fast, kill_after_ms: 20_000 }, TIMEOUT).await.expect("stop");
     serve(&engine).await;
-    assert!(login(port, "bob", "bob").await.is_err(), "a wrong file is in force");
+    assert!(login(port, "bob", "bob").await.is_err(), "an invalid file was applied");
     std::fs::remove_file(&file).expect("remove");
     assert!(problem().await.is_some_and(|message| message.contains("cannot be read")));
-    app(port).await.expect("let in still");
+    app(port).await.expect("the login still works");
 
     write_rules("host all all all md5\n");
     until("the new rules", async || {
-        engine.tend_clients(&host, TIMEOUT).await.expect("look");
+        engine.tend_clients(&host, TIMEOUT).await.expect("poll");
         login(port, "bob", "bob").await.map_err(|error| error.to_string())
     })
     .await;
@@ -121,5 +121,5 @@ async fn user_rules_apply_only_if_valid_and_the_server_is_open() {
     serve(&Postgres::new(Config { client_rules: None, ..config.clone() }).expect("an engine")).await;
     write_rules("host all all nowhere//1 md5\n");
     assert!(new_agent().await.contains("any client with a password"));
-    login(port, "bob", "bob").await.expect("let in still");
+    login(port, "bob", "bob").await.expect("the login still works");
 }

@@ -161,7 +161,7 @@ impl Cluster {
         let first = &cluster.members[0];
         first.bootstrap(&cluster.members).await;
         first.freeze().await;
-        first.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote the first");
+        first.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote m1");
         for id in 1..cluster.members.len() {
             cluster.reclone(id).await;
             cluster.follow(id, true).await;
@@ -236,7 +236,7 @@ impl Cluster {
         let writable = started.elapsed();
         let now = member.engine.status(TIMEOUT).await.expect("status").position;
         for state in &states {
-            assert!(now.contains(&state.position), "{now} lacks {}: as a floor it could never be held", state.position);
+            assert!(now.contains(&state.position), "{now} lacks {}, so that minimum position is unreachable", state.position);
         }
         for index in others.into_iter().filter(|index| *index != self.primary) {
             let mut upstream = self.upstream(true);

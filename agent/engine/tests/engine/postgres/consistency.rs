@@ -32,7 +32,7 @@ const TABLES: &str = r#"
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consistency_check_finds_a_corrupt_byte_without_false_alarms() {
-    let cluster = Cluster::new("pg-compared", 2).await;
+    let cluster = Cluster::new("pg-consistency", 2).await;
     let (primary, replica) = (&cluster.members[0], &cluster.members[1]);
     let mut admin = superuser(primary.port).await;
     sqlx::raw_sql("CREATE DATABASE other").execute(&mut admin).await.expect("another database");
@@ -58,7 +58,7 @@ async fn consistency_check_finds_a_corrupt_byte_without_false_alarms() {
     assert_eq!(row_count(on_replica, "app", "public", "unlogged").await, None, "not in the WAL");
 
     assert_eq!(row_count(on_primary, "other", "pg_catalog", "pg_largeobject").await, Some(0));
-    sqlx::raw_sql("DROP DATABASE other").execute(&mut admin).await.expect("nobody stays in a database");
+    sqlx::raw_sql("DROP DATABASE other").execute(&mut admin).await.expect("no session stays connected to the database");
     sqlx::raw_sql("CHECKPOINT").execute(&mut admin).await.expect("a checkpoint");
     let path = "SELECT pg_relation_filepath('ids'), pg_current_wal_insert_lsn() - '0/0'";
     let mut client = app(primary.port).await.expect("connect as the application");

@@ -24,7 +24,7 @@ const HARDENING: &str = "
     END IF; END $$";
 
 async fn wait_no_slots(primary: &Member, admin: &mut PgConnection) {
-    until("the slots to go", async || {
+    until("the slots to be dropped", async || {
         primary.engine.attached(TIMEOUT).await.expect("attached");
         let left = sqlx::raw_sql("SELECT slot_name FROM pg_replication_slots").fetch_all(&mut *admin).await.expect("the slots");
         if left.is_empty() { Ok(()) } else { Err(format!("{} left", left.len())) }
@@ -34,7 +34,7 @@ async fn wait_no_slots(primary: &Member, admin: &mut PgConnection) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_tolerates_hardening_a_bad_config_file_and_a_busy_primary() {
-    let cluster = Cluster::new("pg-everyday", 2).await;
+    let cluster = Cluster::new("pg-routine", 2).await;
     let (primary, replica) = (&cluster.members[0], &cluster.members[1]);
     let mut admin = superuser(primary.port).await;
     sqlx::raw_sql(HARDENING).execute(&mut admin).await.expect("the rules");
@@ -45,7 +45,7 @@ async fn replica_tolerates_hardening_a_bad_config_file_and_a_busy_primary() {
     // Add the slot of a removed member.
     let orphan = "SELECT pg_create_physical_replication_slot('regent_m9_copy', true)";
     sqlx::raw_sql(orphan).execute(&mut admin).await.expect("another slot");
-    primary.engine.set_rule(&primary.rule(1, 2), TIMEOUT).await.expect("the rule as it is");
+    primary.engine.set_rule(&primary.rule(1, 2), TIMEOUT).await.expect("the unchanged rule");
     let write = "SELECT count(pg_logical_emit_message(false, 'x', repeat('x', 1000000))) FROM generate_series(1, 200)";
     for sql in [write, "CHECKPOINT", write, "CHECKPOINT"] {
         sqlx::raw_sql(sql).execute(&mut admin).await.expect(sql);
@@ -78,7 +78,7 @@ async fn replica_tolerates_hardening_a_bad_config_file_and_a_busy_primary() {
 
     replica.kill_tree();
     replica.host.launch(&replica.engine).await;
-    until("it ends", async || replica.host.pid().map_or(Ok(()), |pid| Err(format!("{pid} runs")))).await;
+    until("the server to exit", async || replica.host.pid().map_or(Ok(()), |pid| Err(format!("{pid} runs")))).await;
     replica.engine.heed(&replica.host.log_tail());
     replica.host.start(&replica.engine).await;
 }

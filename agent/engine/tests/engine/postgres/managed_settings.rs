@@ -54,7 +54,7 @@ fn other_value([name, kind, value, range]: &[String; 4]) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postgresql_conf_does_not_affect_managed_settings_or_agent_sessions() {
-    let cluster = Cluster::new("pg-owned", 1).await;
+    let cluster = Cluster::new("pg-managed", 1).await;
     let member = &cluster.members[0];
     let mut admin = superuser(member.port).await;
     let extra = if admin.server_version_num() >= Some(170_000) { STRICT_LIMITS_17 } else { "" };
@@ -74,19 +74,19 @@ async fn postgresql_conf_does_not_affect_managed_settings_or_agent_sessions() {
     let mut admin = superuser(member.port).await;
     assert_eq!(managed_values(&mut admin).await, before);
     let row = sqlx::raw_sql("SHOW hot_standby_feedback").fetch_one(&mut admin).await.expect("a setting");
-    assert_eq!(row.get_unchecked::<String, _>(0), "off", "what is not Regent's own counts");
+    assert_eq!(row.get_unchecked::<String, _>(0), "off", "unmanaged settings apply");
     let agent_pids = "SELECT array_agg(pid) FROM pg_stat_activity WHERE application_name = 'regent'";
     let pids: Vec<i32> = sqlx::query_scalar(agent_pids).fetch_one(&mut admin).await.expect("sessions");
     tokio::time::sleep(Duration::from_millis(500)).await;
     let left: Vec<i32> = sqlx::query_scalar(agent_pids).fetch_one(&mut admin).await.expect("sessions");
-    assert!(pids.iter().all(|pid| left.contains(pid)), "of the kept sessions {pids:?} there are {left:?}");
+    assert!(pids.iter().all(|pid| left.contains(pid)), "of the persistent sessions {pids:?}, {left:?} remain");
 
     // The account `legacy` has the password `oldpw` as an MD5 hash, as on old servers.
     let create = "DO $$ BEGIN \
          EXECUTE format('CREATE ROLE legacy LOGIN PASSWORD %L', 'md5' || md5('oldpwlegacy')); END $$";
     sqlx::raw_sql(create).execute(&mut admin).await.expect("an old account");
     member.engine.probe_write(TIMEOUT).await.expect("a write");
-    app(member.port).await.expect("an account of today");
+    app(member.port).await.expect("a new account");
     login(member.port, "legacy", "oldpw").await.expect("an old account");
 
     // A blocked statement of the agent ends by the agent's own timeout.
@@ -101,9 +101,9 @@ async fn postgresql_conf_does_not_affect_managed_settings_or_agent_sessions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn collation_version_mismatch_names_the_database() {
-    let cluster = Cluster::new("pg-sorted", 1).await;
+    let cluster = Cluster::new("pg-collation", 1).await;
     let member = &cluster.members[0];
-    member.engine.review(TIMEOUT).await.expect("nothing to tell");
+    member.engine.review(TIMEOUT).await.expect("no collation mismatch");
     let mut session = superuser(member.port).await;
     for sql in [
         "CREATE DATABASE moved TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'de'",
@@ -111,6 +111,6 @@ async fn collation_version_mismatch_names_the_database() {
     ] {
         sqlx::raw_sql(sql).execute(&mut session).await.expect(sql);
     }
-    let error = member.engine.review(TIMEOUT).await.expect_err("its texts are sorted otherwise");
+    let error = member.engine.review(TIMEOUT).await.expect_err("a collation mismatch");
     assert!(error.fault == regent_engine::Fault::Collation && error.detail.contains("moved"), "{error}");
 }

@@ -16,7 +16,7 @@ pub(crate) struct SocketLink(PathBuf);
 impl SocketLink {
     pub(crate) fn new(host: &TestHost) -> Self {
         let dir = host.run_dir();
-        std::fs::create_dir_all(dir.parent().expect("a member's folder")).expect("make it");
+        std::fs::create_dir_all(dir.parent().expect("the member's directory")).expect("create the directory");
         symlink(host.real_path(&dir), &dir).expect("link to the sockets");
         Self(dir)
     }
@@ -34,7 +34,7 @@ impl Drop for SocketLink {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_passwords_are_reset_and_servers_resume() {
-    let mut cluster = Cluster::new("pg-renewed", 2).await;
+    let mut cluster = Cluster::new("pg-reset-login", 2).await;
     let _links: Vec<SocketLink> = cluster.members.iter().map(|member| SocketLink::new(&member.host)).collect();
     for index in [1, 0] {
         let member = &mut cluster.members[index];

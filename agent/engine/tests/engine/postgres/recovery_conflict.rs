@@ -16,11 +16,11 @@ async fn query_that_blocks_replay_does_not_delay_failover() {
     let mut reader = app(replica.port).await.expect("connect");
     let exists = "SELECT to_regclass('t') IS NOT NULL AS there";
     until("the table on the replica", async || {
-        let row = sqlx::raw_sql(exists).fetch_one(&mut reader).await.expect("look");
+        let row = sqlx::raw_sql(exists).fetch_one(&mut reader).await.expect("poll");
         if row.get_unchecked::<bool, _>(0) { Ok(()) } else { Err("not there".to_owned()) }
     })
     .await;
-    sqlx::raw_sql("BEGIN; SELECT count(*) FROM t").execute(&mut reader).await.expect("a report begins");
+    sqlx::raw_sql("BEGIN; SELECT count(*) FROM t").execute(&mut reader).await.expect("start a long query");
     let mut writer = app(primary.port).await.expect("connect");
     sqlx::raw_sql("ALTER TABLE t ADD COLUMN more text").execute(&mut writer).await.expect("an acknowledged change");
     primary.kill_tree();
@@ -28,7 +28,7 @@ async fn query_that_blocks_replay_does_not_delay_failover() {
     replica.freeze().await;
     // The server itself would let the query run for five seconds.
     println!("frozen after {:?}", started.elapsed());
-    assert!(sqlx::raw_sql("SELECT 1").execute(&mut reader).await.is_err(), "the report was ended");
+    assert!(sqlx::raw_sql("SELECT 1").execute(&mut reader).await.is_err(), "the long query was cancelled");
     replica.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     let mut writer = app(replica.port).await.expect("connect");
     sqlx::raw_sql("INSERT INTO t (n, more) VALUES (1, 'x')").execute(&mut writer).await.expect("the change is there");

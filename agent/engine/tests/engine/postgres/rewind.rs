@@ -16,7 +16,7 @@ async fn write(port: u16, first: i64) {
 /// Three members that each wrote different rows as an isolated primary. The second one remains the primary.
 async fn diverged(name: &str) -> Cluster {
     let mut cluster = Cluster::new(name, 3).await;
-    let written = cluster.members[0].engine.status(TIMEOUT).await.expect("what the primary holds").position;
+    let written = cluster.members[0].engine.status(TIMEOUT).await.expect("the primary's position").position;
     for replica in &cluster.members[1..] {
         // Commits wait for only one replica, so the other may not have the table yet.
         replica.engine.freeze(&replica.host, Some(&written), TIMEOUT).await.expect("freeze");
@@ -25,7 +25,7 @@ async fn diverged(name: &str) -> Cluster {
     write(cluster.members[0].port, 1000).await;
     cluster.members[0].kill_tree();
     for (replica, (first, epoch)) in cluster.members[1..].iter().zip([(2000, 3), (3000, 4)]) {
-        replica.engine.pass_timelines(&replica.host, epoch, TIMEOUT).await.expect("a timeline of its own");
+        replica.engine.pass_timelines(&replica.host, epoch, TIMEOUT).await.expect("a new timeline");
         replica.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
         write(replica.port, first).await;
     }
@@ -42,7 +42,7 @@ async fn diverged_members_are_rewound_and_unreachable_donor_changes_nothing() {
     old.stop().await;
 
     let unreachable = Donor { port: 1, ..donor.clone() };
-    old.engine.rewind(&old.host, &unreachable).await.expect_err("nobody is there");
+    old.engine.rewind(&old.host, &unreachable).await.expect_err("an unreachable donor");
     let untouched = old.host.ask(Rpc::Run(Job::Inspect), TIMEOUT).await.expect("inspect");
     assert!(matches!(untouched, RpcReply::Inspected { empty: false, .. }), "{untouched:?}");
 
@@ -75,10 +75,10 @@ async fn kill_and_freeze(cluster: &Cluster) -> (usize, usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_follow_across_skipped_timeline_ids() {
-    let mut cluster = Cluster::new("pg-passed", 3).await;
+    let mut cluster = Cluster::new("pg-skip-timelines", 3).await;
     let (next, other) = kill_and_freeze(&cluster).await;
     let primary = &cluster.members[next];
-    primary.engine.pass_timelines(&primary.host, 6, TIMEOUT).await.expect("pass over three");
+    primary.engine.pass_timelines(&primary.host, 6, TIMEOUT).await.expect("skip three timelines");
     // The startup process keeps polling for newer timelines, and must not switch to a placeholder.
     primary.freeze().await;
     primary.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
@@ -96,7 +96,7 @@ async fn replicas_follow_across_skipped_timeline_ids() {
     cluster.wait_attached(1).await;
     // A promotion that is abandoned after skipping timelines must not prevent a start either.
     let frozen = replica.freeze().await;
-    replica.engine.pass_timelines(&replica.host, 9, TIMEOUT).await.expect("pass over two");
+    replica.engine.pass_timelines(&replica.host, 9, TIMEOUT).await.expect("skip two timelines");
     replica.kill_tree();
     replica.host.start(&replica.engine).await;
     assert_eq!(replica.freeze().await.position, frozen.position);
@@ -117,13 +117,13 @@ async fn timeline(cluster: &Cluster, member: usize) -> u32 {
 /// restarts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_waiting_for_a_lost_timeline_is_detected_and_rewound() {
-    let mut cluster = Cluster::new("pg-astray", 3).await;
+    let mut cluster = Cluster::new("pg-wrong-timeline", 3).await;
     let (next, other) = kill_and_freeze(&cluster).await;
     let third = &cluster.members[other];
     let wal_dir = third.host.real_path(&third.host.data_dir()).join("pg_wal");
     let Position::Postgres(at) = third.freeze().await.position else { panic!("a position in the WAL") };
     std::fs::write(wal_dir.join("00000003.history"), format!("{}\t{}\tx\n", at.timeline, at.lsn)).expect("a history file");
-    std::os::unix::fs::chown(wal_dir.join("00000003.history"), Some(999), Some(999)).expect("give it to the server");
+    std::os::unix::fs::chown(wal_dir.join("00000003.history"), Some(999), Some(999)).expect("change the file's owner");
     until("the new target", async || {
         let log = third.host.log_tail();
         if log.contains("new target timeline is 3") { Ok(()) } else { Err(log) }
@@ -131,7 +131,7 @@ async fn replica_waiting_for_a_lost_timeline_is_detected_and_rewound() {
     .await;
 
     let primary = &cluster.members[next];
-    primary.engine.pass_timelines(&primary.host, 4, TIMEOUT).await.expect("a timeline of its own");
+    primary.engine.pass_timelines(&primary.host, 4, TIMEOUT).await.expect("a new timeline");
     primary.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     cluster.primary = next;
     cluster.follow(other, true).await;
@@ -157,7 +157,7 @@ async fn rewind_is_refused_if_the_primary_was_cloned_after_the_fork() {
     cluster.members[1].kill_tree();
     let third = &cluster.members[2];
     third.freeze().await;
-    third.engine.pass_timelines(&third.host, 5, TIMEOUT).await.expect("a timeline of its own");
+    third.engine.pass_timelines(&third.host, 5, TIMEOUT).await.expect("a new timeline");
     third.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     cluster.primary = 2;
 

@@ -43,7 +43,7 @@ async fn init_scripts_run_as_the_application_with_superuser_privileges() {
     let sql = "SELECT sum(n)::bigint, (SELECT tableowner::text FROM pg_tables WHERE tablename = 'made'), \
                (SELECT rolsuper FROM pg_roles WHERE rolname = 'app'), (SELECT rolsuper FROM pg_roles WHERE rolname = 'postgres') \
                FROM made";
-    let row = sqlx::query(sql).fetch_one(&mut client).await.expect("what the scripts made");
+    let row = sqlx::query(sql).fetch_one(&mut client).await.expect("the objects of the init scripts");
     assert_eq!((row.get::<i64, _>(0), row.get::<String, _>(1)), (10, "app".to_owned()));
     assert_eq!((row.get::<bool, _>(2), row.get::<bool, _>(3)), (false, true), "a superuser for the scripts only");
 }

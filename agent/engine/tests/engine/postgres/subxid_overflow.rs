@@ -31,8 +31,8 @@ async fn huge_transaction(port: u16) -> (PgConnection, String) {
 
 /// Assists a server that accepts no connections, as the agent does, until it waits for more WAL or fails.
 async fn assist(member: &Member, source: Option<u16>) -> Result<(), EngineError> {
-    until("a server that has come to the end of what it holds", async || {
-        member.engine.status(TIMEOUT).await.expect_err("it lets nobody in");
+    until("the server to replay all its WAL", async || {
+        member.engine.status(TIMEOUT).await.expect_err("the server refuses connections");
         match member.engine.assist(&member.host, source.map(|port| ("127.0.0.1", port))).await {
             Ok(true) => Ok(Ok(())),
             Ok(false) => Err(member.host.log_tail()),
@@ -65,9 +65,9 @@ async fn replica_restarted_during_overflow_streams_and_opens_after_the_commit() 
         }
     })
     .await;
-    replica.engine.status(Duration::from_secs(1)).await.expect_err("the transaction runs on");
+    replica.engine.status(Duration::from_secs(1)).await.expect_err("the transaction is still open");
 
-    primary.engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("nobody is left to wait for");
+    primary.engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("no transaction is left to wait for");
     sqlx::raw_sql("COMMIT").execute(&mut job).await.expect("the job's end");
     checkpoint(primary.port).await;
     replica.host.wait_ready(&replica.engine).await;
@@ -83,10 +83,10 @@ async fn primary_that_crashed_during_overflow_ends_recovery_without_a_source() {
     let member = &cluster.members[0];
     let _job = huge_transaction(member.port).await;
     let mut client = app(member.port).await.expect("connect");
-    sqlx::raw_sql("INSERT INTO t VALUES (1000)").execute(&mut client).await.expect("a write that counts");
+    sqlx::raw_sql("INSERT INTO t VALUES (1000)").execute(&mut client).await.expect("a committed write");
     member.kill_tree();
     member.host.launch(&member.engine).await;
-    assist(member, None).await.expect("it receives from nobody");
+    assist(member, None).await.expect("no receiver runs");
 
     member.kill_tree();
     member.engine.end_recovery(&member.host).await.unwrap_or_else(|error| panic!("{error}\n{}", cluster.logs()));
@@ -100,18 +100,18 @@ async fn primary_that_crashed_during_overflow_ends_recovery_without_a_source() {
 async fn primary_that_crashed_during_overflow_is_rewound_if_it_diverged() {
     let mut cluster = Cluster::new("pg-overflowed-rewound", 2).await;
     let (old, next) = (&cluster.members[0], &cluster.members[1]);
-    old.engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("wait for nobody");
+    old.engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("disable synchronous replication");
     let _job = huge_transaction(old.port).await;
     next.freeze().await;
     let mut client = app(old.port).await.expect("connect");
-    sqlx::raw_sql("INSERT INTO t VALUES (1000)").execute(&mut client).await.expect("what nobody received");
+    sqlx::raw_sql("INSERT INTO t VALUES (1000)").execute(&mut client).await.expect("an unreplicated write");
     old.kill_tree();
     next.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     let mut client = app(next.port).await.expect("connect");
     sqlx::raw_sql("INSERT INTO t VALUES (2000), (2001)").execute(&mut client).await.expect("write");
 
     old.host.launch(&old.engine).await;
-    let error = assist(old, Some(next.port)).await.expect_err("its history has parted");
+    let error = assist(old, Some(next.port)).await.expect_err("the member has diverged");
     assert_eq!(error.fault, Fault::Diverged, "{error}");
     old.stop().await;
     cluster.primary = 1;
@@ -119,7 +119,7 @@ async fn primary_that_crashed_during_overflow_is_rewound_if_it_diverged() {
     old.engine.rewind(&old.host, &cluster.donor()).await.unwrap_or_else(|error| panic!("{error}\n{}", cluster.logs()));
     // Its last checkpoint is the one inside the huge transaction.
     old.host.launch(&old.engine).await;
-    until("a server that is let on by its source", async || {
+    until("the server to become consistent through its source", async || {
         old.engine.assist(&old.host, Some(("127.0.0.1", next.port))).await.expect("its history is the primary's now");
         old.engine.status(TIMEOUT).await.map_err(|error| format!("{error}\n{}", old.host.log_tail()))
     })

@@ -14,14 +14,14 @@ const COMMIT_WAIT: Duration = Duration::from_secs(1);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn local_commit_can_be_lost_and_former_primary_reports_divergence() {
-    let mut cluster = Cluster::new("pg-unwaited", 2).await;
+    let mut cluster = Cluster::new("pg-sync-bypass", 2).await;
     cluster.members[1].freeze().await;
     let port = cluster.members[0].port;
     let mut client = app(port).await.expect("connect");
     let waiting = tokio::time::timeout(COMMIT_WAIT, sqlx::raw_sql("INSERT INTO t VALUES (1)").execute(&mut client)).await;
     assert!(waiting.is_err(), "a usual commit waits for the replica: {waiting:?}");
     let mut local = app(port).await.expect("connect");
-    sqlx::raw_sql("SET synchronous_commit = local").execute(&mut local).await.expect("anybody may");
+    sqlx::raw_sql("SET synchronous_commit = local").execute(&mut local).await.expect("an unprivileged SET");
     sqlx::raw_sql("INSERT INTO t VALUES (2)").execute(&mut local).await.expect("acknowledged by one server alone");
 
     cluster.members[0].kill_tree();
@@ -30,7 +30,7 @@ async fn local_commit_can_be_lost_and_former_primary_reports_divergence() {
     cluster.members[0].host.start(&cluster.members[0].engine).await;
     let mut upstream = cluster.upstream(true);
     upstream.primary_position = Some(cluster.members[1].engine.status(TIMEOUT).await.expect("status").position);
-    let error = cluster.members[0].engine.follow(&upstream, TIMEOUT).await.expect_err("it holds more");
+    let error = cluster.members[0].engine.follow(&upstream, TIMEOUT).await.expect_err("the member is ahead of the primary");
     assert_eq!(error.fault, Fault::Diverged, "{error}");
     assert!(error.detail.contains("this server's history ends at"), "{error}");
 }
@@ -45,12 +45,12 @@ async fn statement_timeout_ends_a_commit_wait_only_inside_a_procedure() {
     sqlx::raw_sql(procedure).execute(&mut caller).await.expect("a procedure");
     cluster.members[1].freeze().await;
     for session in [&mut plain, &mut caller] {
-        sqlx::raw_sql("SET statement_timeout = '500ms'").execute(session).await.expect("anybody may");
+        sqlx::raw_sql("SET statement_timeout = '500ms'").execute(session).await.expect("an unprivileged SET");
     }
     let waiting = tokio::time::timeout(COMMIT_WAIT * 2, sqlx::raw_sql("INSERT INTO t VALUES (2)").execute(&mut plain)).await;
     assert!(waiting.is_err(), "a usual commit waits beyond the time-out: {waiting:?}");
     let called = tokio::time::timeout(TIMEOUT, sqlx::raw_sql("CALL p()").execute(&mut caller)).await;
-    called.in_time("the wait has ended").expect("it is told as done, though no replica has it");
+    called.in_time("the wait has ended").expect("the commit is acknowledged although no replica has it");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -59,7 +59,7 @@ async fn sync_rule_is_restored_after_alter_system_reset() {
     let primary = &cluster.members[0];
     let mut admin = superuser(primary.port).await;
     for statement in ["ALTER SYSTEM RESET ALL", "SELECT pg_reload_conf()"] {
-        sqlx::raw_sql(statement).execute(&mut admin).await.expect("anybody's tuning script");
+        sqlx::raw_sql(statement).execute(&mut admin).await.expect("a user's tuning script");
     }
     cluster.members[1].freeze().await;
     primary.engine.probe_write(TIMEOUT).await.expect("a write");

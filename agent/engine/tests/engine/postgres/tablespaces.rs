@@ -23,7 +23,8 @@ async fn check_shared_dir_is_refused(cluster: &Cluster, admin: &mut PgConnection
     replica.stop().await;
     let rows = "CREATE TABLE kept TABLESPACE shared AS SELECT generate_series(1, 1000) AS n";
     sqlx::raw_sql(rows).execute(&mut *admin).await.expect("rows in it");
-    let refused = replica.engine.reclone(&replica.host, &cluster.donor()).await.expect_err("it is the primary's");
+    let refused =
+        replica.engine.reclone(&replica.host, &cluster.donor()).await.expect_err("the directory belongs to the primary");
     assert_eq!(refused.fault, Fault::Refused, "{refused}");
     assert!(refused.detail.contains(&shared.display().to_string()), "{refused}");
     for sql in ["DROP TABLE kept", "DROP TABLESPACE shared"] {
@@ -33,7 +34,7 @@ async fn check_shared_dir_is_refused(cluster: &Cluster, admin: &mut PgConnection
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clone_includes_tablespaces_and_replaces_existing_ones() {
-    let mut cluster = Cluster::new("pg-spaced", 2).await;
+    let mut cluster = Cluster::new("pg-tablespaces", 2).await;
     let primary = &cluster.members[0];
     primary.engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("release");
     let mut admin = superuser(primary.port).await;
@@ -62,9 +63,9 @@ async fn clone_includes_tablespaces_and_replaces_existing_ones() {
         let mut reader = app(port).await.expect("connect to the replica");
         let row = sqlx::raw_sql("SELECT count(*) FROM spaced").fetch_one(&mut reader).await.expect("count");
         assert_eq!(row.get_unchecked::<i64, _>(0), 1000 * round);
-        replica.host.ask(Rpc::Run(Job::RemoveOld), TIMEOUT).await.expect("the copy follows");
+        replica.host.ask(Rpc::Run(Job::RemoveOld), TIMEOUT).await.expect("remove the old data");
         let left = std::fs::read_dir(other.real_path(&space)).expect("the tablespace").count();
-        assert_eq!(left, 2, "the server's directory, and whose it is");
+        assert_eq!(left, 2, "the server's directory and the owner marker");
         replica.stop().await;
     }
 }

@@ -28,7 +28,7 @@ async fn is_streaming(cluster: &Cluster, index: usize) -> bool {
 /// m3 is the impostor: it has all accounts and passwords, but not m1's certificate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
-    let cluster = Cluster::new("pg-wired", 3).await;
+    let cluster = Cluster::new("pg-tls", 3).await;
     let (first, second) = (&cluster.members[0], &cluster.members[1]);
     let follow = async |port: u16| {
         let upstream = Upstream { port, ..cluster.upstream(true) };
@@ -44,23 +44,23 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
     follow(tap.port).await;
     attached().await;
     client.execute(sqlx::AssertSqlSafe(format!("INSERT INTO words VALUES ('{SECRET}')"))).await.expect("an acknowledged write");
-    assert!(tap.received() > 1000 && !tap.has_captured(SECRET), "the row can be read on the way");
+    assert!(tap.received() > 1000 && !tap.has_captured(SECRET), "the row was sent in plain text");
 
     // A renewed certificate takes effect without interrupting a connection.
     let new = first.host.authority().issue(&["127.0.0.1".to_owned()], 10 * DAY).expect("a certificate");
     first.engine.renew_certificate(&first.host, new, TIMEOUT).await.expect("renew");
     until("the new certificate", async || {
-        let chain = first.engine.shown(&first.host, TIMEOUT).await.expect("look");
+        let chain = first.engine.shown(&first.host, TIMEOUT).await.expect("poll");
         if chain.expires_within(11 * DAY) && !chain.expires_within(9 * DAY) { Ok(()) } else { Err("the old one".to_owned()) }
     })
     .await;
-    client.execute("INSERT INTO words VALUES ('after')").await.expect("the session and the stream go on");
+    client.execute("INSERT INTO words VALUES ('after')").await.expect("the session and the stream survive");
     assert!(is_streaming(&cluster, 1).await);
 
     // Members must now use TLS. Clients are unaffected.
-    plain_login(first.port).await.expect("as long as older members come without");
-    first.engine.demand_tls(&first.host, true, TIMEOUT).await.expect("demand TLS");
-    until("the closed door", async || match plain_login(first.port).await {
+    plain_login(first.port).await.expect("older members may still connect without TLS");
+    first.engine.demand_tls(&first.host, true, TIMEOUT).await.expect("require TLS");
+    until("connections without TLS to be refused", async || match plain_login(first.port).await {
         Err(error) if error.to_string().contains("rejects") => Ok(()),
         other => Err(format!("{other:?}")),
     })
@@ -73,10 +73,11 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
     for strip_tls in [None, Some(EngineKind::Postgres)] {
         let impostor = Tap::in_front_of(cluster.members[2].port, strip_tls).await;
         follow(impostor.port).await;
-        until("an attempt", async || if impostor.received() > 0 { Ok(()) } else { Err("nobody came".to_owned()) }).await;
+        until("an attempt", async || if impostor.received() > 0 { Ok(()) } else { Err("no connection attempt".to_owned()) })
+            .await;
         tokio::time::sleep(Duration::from_millis(500)).await;
-        assert!(!is_streaming(&cluster, 1).await, "it receives from a stranger");
-        assert!(!impostor.has_captured("regent_m2"), "the stranger was told who comes");
+        assert!(!is_streaming(&cluster, 1).await, "the replica streams from an impostor");
+        assert!(!impostor.has_captured("regent_m2"), "the impostor learned the account name");
     }
 
     // If a user's certificate cannot be verified, SCRAM channel binding authenticates the server.
@@ -93,7 +94,7 @@ async fn replication_is_encrypted_and_rejects_an_impostor_primary() {
 async fn user_can_disable_tls() {
     let cluster = Cluster::with("pg-own-tls", 1, |_| vec![("ssl".to_owned(), "off".to_owned())]).await;
     let member = &cluster.members[0];
-    let tls = member.engine.shown(&member.host, TIMEOUT).await.expect("look").identity("127.0.0.1");
+    let tls = member.engine.shown(&member.host, TIMEOUT).await.expect("poll").identity("127.0.0.1");
     assert!(!tls.speaks && tls.trouble.contains("ssl"), "{tls:?}");
 }
 

@@ -24,7 +24,7 @@ fn fake_torn_promotion(member: &Member) {
         let (from, to) = (wal_dir.join(name), wal_dir.join(format!("{next:08X}{}", &name[8..])));
         std::fs::copy(&from, &to).expect("copy a segment");
         let owner = std::fs::metadata(&from).expect("its owner");
-        std::os::unix::fs::chown(&to, Some(owner.uid()), Some(owner.gid())).expect("give it to the server");
+        std::os::unix::fs::chown(&to, Some(owner.uid()), Some(owner.gid())).expect("change the file's owner");
     }
 }
 
@@ -61,7 +61,7 @@ fn fake_partial_timeline(member: &Member, end: &Position, pages: usize) {
     }
     for (name, bytes) in files {
         std::fs::write(wal_dir.join(&name), bytes).expect("write into pg_wal");
-        std::os::unix::fs::chown(wal_dir.join(&name), Some(999), Some(999)).expect("give it to the server");
+        std::os::unix::fs::chown(wal_dir.join(&name), Some(999), Some(999)).expect("change the file's owner");
     }
 }
 
@@ -117,7 +117,7 @@ async fn lagging_replica_needs_reclone_if_primary_lacks_an_intermediate_timeline
     cluster.members[1].engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     cluster.primary = 1;
     cluster.follow(2, true).await;
-    until("the member to say that it must be copied", async || {
+    until("the member to report that it needs a reclone", async || {
         let status = cluster.members[2].engine.status(TIMEOUT).await.map_err(|error| error.to_string())?;
         let receiver = status.receiver.ok_or("no receiver")?;
         if receiver.diverged { Ok(()) } else { Err(format!("{receiver:?}")) }
@@ -151,7 +151,7 @@ async fn torn_between_segments(name: &str) -> Cluster {
 async fn members_follow_although_their_last_record_is_torn_between_segments() {
     let mut cluster = torn_between_segments("pg-torn-record").await;
     cluster.fail_over().await;
-    assert!(cluster.rejoin(0).await, "the former primary was copied");
+    assert!(cluster.rejoin(0).await, "the former primary was recloned");
     cluster.wait_attached(0).await;
     let mut connection = app(cluster.members[cluster.primary].port).await.expect("connect");
     sqlx::raw_sql("INSERT INTO t SELECT generate_series(1, 100000)").execute(&mut connection).await.expect("write beyond it");

@@ -23,7 +23,7 @@ async fn works(client: &mut PgConnection, sql: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_password_works_until_expiry_across_failover() {
-    let cluster = Cluster::new("pg-people", 2).await;
+    let cluster = Cluster::new("pg-accounts", 2).await;
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("a clock").as_secs();
     let change = |password: &str, grace: Option<u64>| NewPassword {
         account: "app".to_owned(),
@@ -39,10 +39,11 @@ async fn old_password_works_until_expiry_across_failover() {
     let result = first.0.renew_password(&change("it's-new.1", Some(3600)), TIMEOUT).await.expect("a new password");
     assert_eq!((result.user.as_str(), result.old_until), ("app_2", Some(now + 3600)));
     assert_eq!(
-        first.0.renew_password(&change("it's-new.1", Some(7200)), TIMEOUT).await.expect("said again"),
+        first.0.renew_password(&change("it's-new.1", Some(7200)), TIMEOUT).await.expect("repeat the change"),
         Login { is_new: false, ..result }
     );
-    let third = first.0.renew_password(&change("third-one", Some(60)), TIMEOUT).await.expect_err("somebody has the first one");
+    let third =
+        first.0.renew_password(&change("third-one", Some(60)), TIMEOUT).await.expect_err("the first password is still in use");
     assert_eq!(third.fault, Fault::Refused, "{third}");
 
     cluster.members[0].kill_tree();
@@ -59,16 +60,16 @@ async fn old_password_works_until_expiry_across_failover() {
 
     let result =
         second.0.renew_password(&NewPassword { account: "app_2".to_owned(), ..change("third-one", None) }, TIMEOUT).await;
-    assert_eq!(result.expect("one that ends all others").user, "app_2");
+    assert_eq!(result.expect("a change that revokes all other passwords").user, "app_2");
     for (user, password, is_valid) in [("app", "app3", false), ("app_2", "it's-new.1", false), ("app_2", "third-one", true)] {
         assert_eq!(login(second.1, user, password).await.is_ok(), is_valid, "{user} {password}");
     }
-    let fourth = second.0.renew_password(&change("fourth-one", Some(1)), TIMEOUT).await.expect("they take turns");
+    let fourth = second.0.renew_password(&change("fourth-one", Some(1)), TIMEOUT).await.expect("the two roles alternate");
     assert_eq!(fourth.user, "app");
     login(second.1, "app", "fourth-one").await.expect("the first name again");
-    crate::support::wait::until("the end of the old one", async || match login(second.1, "app_2", "third-one").await {
+    crate::support::wait::until("the old password to expire", async || match login(second.1, "app_2", "third-one").await {
         Err(_) => Ok(()),
-        Ok(_) => Err("it is good".to_owned()),
+        Ok(_) => Err("still valid".to_owned()),
     })
     .await;
 }
@@ -97,19 +98,19 @@ async fn owner_runs_ddl_and_application_can_use_new_tables() {
     let port = ports.server(0);
     let (mut app, mut owner) =
         (login(port, "app", "app3").await.expect("the application"), login(port, "owner", "it's own").await.expect("the owner"));
-    assert!(works(&mut app, "INSERT INTO sales.orders (x) VALUES (1)").await, "what the scripts made");
+    assert!(works(&mut app, "INSERT INTO sales.orders (x) VALUES (1)").await, "the objects of the init scripts");
     assert!(works(&mut owner, "CREATE TABLE later (n int)").await && works(&mut app, "INSERT INTO later VALUES (1)").await);
     assert!(!works(&mut app, "CREATE TABLE more (n int)").await && !works(&mut app, "DROP TABLE later").await);
     assert!(!works(&mut owner, "CREATE ROLE another").await, "a superuser for the scripts only");
     let owners = "SELECT string_agg(DISTINCT tableowner, ',') FROM pg_tables WHERE tablename IN ('orders', 'later')";
     assert_eq!(text(&mut owner, owners).await, "owner");
 
-    assert!(login(port, "reader", "").await.is_err(), "nobody knows a password");
+    assert!(login(port, "reader", "").await.is_err(), "the account has no password");
     let change =
         NewPassword { account: "reader".to_owned(), password: Secret::new("told-now"), keep_until: Some(NOW * 2), now: NOW };
     let result = engine.renew_password(&change, TIMEOUT).await.expect("a first password");
     assert_eq!((result.user.as_str(), result.old_until), ("reader", None));
-    let mut reader = login(port, "reader", "told-now").await.expect("who only reads");
+    let mut reader = login(port, "reader", "told-now").await.expect("the read-only account");
     assert!(works(&mut reader, "SELECT * FROM sales.orders, later").await && !works(&mut reader, "DELETE FROM later").await);
-    assert!(!works(&mut reader, "SELECT rolpassword FROM pg_authid").await, "nor the hashes of passwords");
+    assert!(!works(&mut reader, "SELECT rolpassword FROM pg_authid").await, "password hashes are unreadable");
 }

@@ -14,7 +14,7 @@ use crate::support::wait::{TIMEOUT, until, until_within};
 
 /// The archive directory, as the servers see it.
 fn archive_dir(host: &TestHost) -> PathBuf {
-    host.data_dir().ancestors().nth(2).expect("the folder of the test").join("archive")
+    host.data_dir().ancestors().nth(2).expect("the test's directory").join("archive")
 }
 
 /// The archive command is slow, fails while a file `away` exists, and overwrites nothing.
@@ -50,7 +50,7 @@ impl Scenario {
         let primary = &self.cluster.members[self.cluster.primary];
         let skipped = &mut self.skipped;
         until_within(3 * TIMEOUT, "a complete archive", async || {
-            let archiving = primary.engine.tend_archive(&primary.host, TIMEOUT).await.expect("see to the archive");
+            let archiving = primary.engine.tend_archive(&primary.host, TIMEOUT).await.expect("maintain the archive");
             skipped.extend((0..archiving.left_out).map(|_| format!("{:?}", archiving.trouble)));
             let mut session = cluster::superuser(primary.port).await;
             let sql = "SELECT coalesce(current_setting('regent.archived', true), '')";
@@ -155,7 +155,7 @@ async fn restore_reaches_newest_timeline_although_primaries_died_before_archivin
     last.kill_tree();
     last.host.start(&last.engine).await;
     last.freeze().await;
-    last.engine.pass_timelines(&last.host, 6, TIMEOUT).await.expect("a timeline of its own");
+    last.engine.pass_timelines(&last.host, 6, TIMEOUT).await.expect("a new timeline");
     scenario.promote(third).await;
     scenario.write().await;
     scenario.wait_archived("6 ").await;

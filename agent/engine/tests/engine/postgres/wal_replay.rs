@@ -20,10 +20,10 @@ async fn write(port: u16, from: i64, to: i64) {
 
 /// Stands in for the archive: copies the primary's segments and history files.
 fn ship_wal(from: &Path, to: &Path) {
-    for entry in fs::read_dir(from).expect("the primary's log").flatten().filter(|entry| entry.path().is_file()) {
+    for entry in fs::read_dir(from).expect("the primary's WAL").flatten().filter(|entry| entry.path().is_file()) {
         let target = to.join(entry.file_name());
         fs::copy(entry.path(), &target).expect("ship a file");
-        std::os::unix::fs::chown(&target, Some(999), Some(999)).expect("give it to the server");
+        std::os::unix::fs::chown(&target, Some(999), Some(999)).expect("change the file's owner");
     }
 }
 
@@ -49,7 +49,7 @@ async fn base_backup_replays_later_wal() {
     host.swap_in().await;
     host.start(&copier).await;
     assert!(copier.read_all(TIMEOUT).await.expect("read all") > 100, "the server's own tables, too");
-    host.ask(Rpc::Stop { how: copier.stop_mode(), kill_after_ms: 20_000 }, TIMEOUT).await.expect("stop the base");
+    host.ask(Rpc::Stop { how: copier.stop_mode(), kill_after_ms: 20_000 }, TIMEOUT).await.expect("stop the base backup's server");
     let mut client = superuser(replica.port).await;
     let slots = sqlx::raw_sql("SELECT count(*) FROM pg_replication_slots").fetch_one(&mut client).await.expect("slots");
     assert_eq!(slots.get_unchecked::<i64, _>(0), 0, "nothing on the donor waits for a copy that never follows");
@@ -67,12 +67,12 @@ async fn base_backup_replays_later_wal() {
     let start = server.replay(renewal.start, &end);
     host.ask(Rpc::Start(start), TIMEOUT).await.expect("start the server");
     host.wait_ready(&server).await;
-    let reached = until("the end of the log", async || match server.replayed(&host, TIMEOUT).await.expect("look") {
+    let reached = until("the end of the WAL", async || match server.replayed(&host, TIMEOUT).await.expect("poll") {
         replayed if replayed.is_over && replayed.position.contains(&end) => Ok(replayed),
         replayed => Err(format!("{replayed:?}\n{}", host.log_tail())),
     })
     .await;
-    server.finish(&host, &end, TIMEOUT).await.expect("a life of its own");
+    server.finish(&host, &end, TIMEOUT).await.expect("a new data incarnation");
     server.try_out(TIMEOUT).await.expect("write and read");
     let status = server.status(TIMEOUT).await.expect("status");
     assert!(status.writable && status.position.contains(&reached.position), "{status:?}, {reached:?}");

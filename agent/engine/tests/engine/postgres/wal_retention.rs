@@ -24,13 +24,13 @@ async fn write_and_checkpoint(cluster: &Cluster) {
         Ok(status) if status.position.contains(&written) => Ok(()),
         other => Err(format!("{other:?}")),
     };
-    until("the replica holds everything", has_all).await;
+    until("the replica to catch up", has_all).await;
     sqlx::raw_sql("CHECKPOINT").execute(&mut superuser(replica.port).await).await.expect("a restart point");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unarchived_wal_is_retained_while_disk_space_allows() {
-    let cluster = Cluster::new("pg-kept", 2).await;
+    let cluster = Cluster::new("pg-retention", 2).await;
     let position = cluster.members[0].engine.status(TIMEOUT).await.expect("status").position;
     let sql = "SELECT pg_walfile_name(pg_current_wal_flush_lsn())";
     let row = sqlx::raw_sql(sql).fetch_one(&mut superuser(cluster.members[0].port).await).await.expect("a name");

@@ -58,7 +58,7 @@ impl Cluster {
         let first = &self.members[0];
         first.bootstrap(&self.members).await;
         let status = self.status(0).await;
-        assert!(status.position.is_empty(), "initialising left a trace: {}", status.position);
+        assert!(status.position.is_empty(), "initialisation wrote to the binlog: {}", status.position);
         assert!(!status.writable && !status.open && status.receiver.is_none(), "{status:?}");
         first.engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote m1");
         for index in 1..self.members.len() {
@@ -136,7 +136,7 @@ impl Cluster {
                 return error;
             }
         }
-        panic!("five answers in a row came too late");
+        panic!("five demotions in a row timed out");
     }
 
     pub(crate) async fn start(&self, index: usize) {
@@ -206,7 +206,7 @@ impl Cluster {
     pub(crate) async fn rejoin(&self, index: usize, primary: usize) {
         self.start(index).await;
         let status = self.status(index).await;
-        assert!(!status.writable && !status.open, "a former primary serves nobody: {status:?}");
+        assert!(!status.writable && !status.open, "a former primary starts closed: {status:?}");
         match self.follow(index, primary, true).await {
             Ok(()) => println!("the former primary follows"),
             Err(error) => {
@@ -214,7 +214,7 @@ impl Cluster {
                 println!("the former primary has diverged: {error}");
                 self.members[index].host.kill9();
                 self.reclone(index, primary).await;
-                self.follow(index, primary, true).await.expect("follow after the copy");
+                self.follow(index, primary, true).await.expect("follow after the reclone");
             }
         }
     }

@@ -16,25 +16,25 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     cluster.freeze(1, None).await;
     cluster.wait_attached(0, &[]).await;
     let before = clients.len();
-    until("a client in the replica's place", async || {
+    until("a client in the replica's connection slot", async || {
         clients.extend(cluster.all_connections(0).await);
         if clients.len() > before { Ok(()) } else { Err("it is not free yet".to_owned()) }
     })
     .await;
-    primary.keep_places(0, TIMEOUT).await.expect("nobody stands outside");
+    primary.keep_places(0, TIMEOUT).await.expect("reserve no slot");
     assert_eq!(query_int(&mut admin, limit).await, user_limit);
     let attempt = cluster.follow(1, 0, true).await;
-    assert!(primary.attached(TIMEOUT).await.expect("attached").is_empty(), "there was a place: {attempt:?}");
+    assert!(primary.attached(TIMEOUT).await.expect("attached").is_empty(), "a slot was free: {attempt:?}");
 
     until("a stream", async || {
-        primary.keep_places(1, TIMEOUT).await.expect("keep a place");
+        primary.keep_places(1, TIMEOUT).await.expect("reserve a slot");
         cluster.follow(1, 0, true).await.map_err(|error| error.to_string())?;
         let attached = primary.attached(TIMEOUT).await.expect("attached");
         if attached.is_empty() { Err("none".to_owned()) } else { Ok(()) }
     })
     .await;
     assert!(query_int(&mut admin, limit).await > user_limit);
-    primary.keep_places(0, TIMEOUT).await.expect("all are in");
+    primary.keep_places(0, TIMEOUT).await.expect("all replicas are connected");
     assert_eq!(query_int(&mut admin, limit).await, user_limit);
     for (id, client) in (1..).zip(&mut clients) {
         insert(client, id).await.expect("an acknowledged write by a connection that was there before");

@@ -50,7 +50,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str, [unlock, lock]:
     let is_mariadb = spec.kind == EngineKind::Mariadb;
     if is_mariadb {
         run(&mut app, NON_TRANSACTIONAL).await.expect("tables without transactions");
-        let error = cluster.engine(0).review(TIMEOUT).await.expect_err("tables that a crash harms");
+        let error = cluster.engine(0).review(TIMEOUT).await.expect_err("tables that are not crash-safe");
         assert!(error.fault == Fault::CrashUnsafe && error.detail.contains("app_db.bare (MyISAM)"), "{error}");
     }
     let mut replica = cluster.admin(1).await;
@@ -95,7 +95,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str, [unlock, lock]:
         drift.push_str("; DELETE FROM app_db.bare WHERE id = 2; INSERT INTO app_db.aria VALUES (1)");
         expected = vec!["app_db.aria", "app_db.bare", "app_db.ids"];
     }
-    run(&mut replica, &format!("SET SESSION sql_log_bin = 0; {unlock}; {drift}; {lock}")).await.expect("behind its back");
+    run(&mut replica, &format!("SET SESSION sql_log_bin = 0; {unlock}; {drift}; {lock}")).await.expect("an unreplicated change");
     let (found, _) = compare(on_primary, on_replica).await;
     assert_eq!(found, expected);
 }

@@ -14,7 +14,7 @@ pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 pub(super) fn create_dir(path: &Path) {
-    fs::create_dir_all(path).expect("make a directory");
+    fs::create_dir_all(path).expect("create a directory");
     fs::set_permissions(path, fs::Permissions::from_mode(0o700)).expect("restrict a directory");
     chown(path, Some(UID), Some(UID)).expect("give a directory to the servers' user (the tests need root)");
 }

@@ -39,9 +39,9 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
         member.host.ask(Rpc::Start(renewal.start), TIMEOUT).await.expect("start the server");
         member.host.wait_ready(&*member.engine).await;
         member.engine.recover(&member.host, TIMEOUT).await.expect("recover");
-        let status = member.engine.status(TIMEOUT).await.expect("the agent is let in");
+        let status = member.engine.status(TIMEOUT).await.expect("the agent logs in");
         assert!(!status.writable && !status.open, "{status:?}");
-        assert!(written.contains(&status.position), "a trace in the history: {}", status.position);
+        assert!(written.contains(&status.position), "the reset wrote to the binlog: {}", status.position);
     }
     cluster.engine(0).promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     cluster.follow(1, 0, true).await.expect("the replica follows");

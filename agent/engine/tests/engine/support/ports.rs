@@ -17,7 +17,7 @@ impl Ports {
     /// Reserves the first block that is unlocked and has no listener.
     pub(crate) fn reserve() -> Self {
         let locks = std::env::temp_dir().join("regent-test-ports");
-        std::fs::create_dir_all(&locks).expect("make the directory of port locks");
+        std::fs::create_dir_all(&locks).expect("create the directory of port locks");
         for first in PORT_RANGE.step_by(usize::from(BLOCK_SIZE)) {
             let mut options = OpenOptions::new();
             let lock = options.create(true).truncate(false).write(true).open(locks.join(first.to_string())).expect("open a lock");

@@ -49,14 +49,14 @@ pub(crate) async fn locks_and_events(spec: &'static ServerSpec, test: &str) {
     assert_eq!(locked.fault, Fault::Locked, "{locked}");
     println!("{locked}");
     run(&mut backup, "UNLOCK TABLES").await.expect("the backup's end");
-    primary.probe_write(TIMEOUT).await.expect("writes go on");
+    primary.probe_write(TIMEOUT).await.expect("writes resume");
 
     // First row locks, then a table lock.
     replica.admit_clients(true, TIMEOUT).await.expect("open the replica to readers");
     let mut reader = cluster.client(1).await;
     wait_for(&mut reader, "SELECT COUNT(*) FROM t", 1).await;
     let report = "SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE; BEGIN; SELECT * FROM t";
-    run(&mut reader, report).await.expect("a reader that forgets its transaction");
+    run(&mut reader, report).await.expect("a reader with an open transaction");
     run(&mut app, "UPDATE t SET at = '2026-01-01' WHERE id = 1").await.expect("acknowledged, and not applied there");
     cluster.wait_promotable(1).await;
     cluster.follow(1, 0, true).await.expect("follow again");
@@ -110,7 +110,7 @@ pub(crate) async fn stopped_applier(spec: &'static ServerSpec, test: &str, stop:
         insert(&mut app, id).await.expect("an acknowledged write");
     }
     cluster.wait_receiver(1, |receiver| receiver.is_some_and(|receiver| receiver.connected && !receiver.error.is_empty())).await;
-    cluster.follow(1, 0, true).await.expect("go on");
+    cluster.follow(1, 0, true).await.expect("resume");
     wait_for(&mut replica, "SELECT COUNT(*) FROM t", 20).await;
 
     run(&mut replica, stop).await.expect("stop the applier");

@@ -19,7 +19,7 @@ pub(crate) fn script_dir(host: &TestHost, scripts: &[(&str, &str)]) -> PathBuf {
     let dir = host.run_dir().join("scripts");
     let real_dir = host.real_path(&dir);
     let _ = fs::remove_dir_all(&real_dir);
-    fs::create_dir_all(&real_dir).expect("make the folder");
+    fs::create_dir_all(&real_dir).expect("create the directory");
     for (name, text) in scripts {
         let path = real_dir.join(name);
         fs::write(&path, text).expect("write a script");
@@ -32,7 +32,7 @@ pub(crate) fn script_dir(host: &TestHost, scripts: &[(&str, &str)]) -> PathBuf {
 /// A time zone `Test/Zone`, an hour east of Greenwich, among the zones of the host's system. The format is that of RFC 8536.
 fn add_time_zone(host: &TestHost) {
     let dir = host.real_path(&host.run_dir().join("zones/Test"));
-    fs::create_dir_all(&dir).expect("make the folder");
+    fs::create_dir_all(&dir).expect("create the directory");
     let header = [b"TZif".as_slice(), &[0; 16]].concat();
     let counts = [0_u32, 0, 0, 0, 1, 4].map(u32::to_be_bytes).concat();
     let zone = [3600_u32.to_be_bytes().as_slice(), &[0, 0], b"TST\0"].concat();
@@ -72,18 +72,18 @@ pub(crate) async fn check_mysql_family(spec: &'static ServerSpec, test: &str) {
     engine.initialise(host, &[MemberId(1)]).await.expect("initialise");
     host.start(&*engine).await;
     let status = engine.status(TIMEOUT).await.expect("status");
-    assert!(status.position.is_empty(), "the scripts left a trace: {}", status.position);
+    assert!(status.position.is_empty(), "the scripts wrote to the binlog: {}", status.position);
     engine.promote(&SyncRule::none(), TIMEOUT).await.expect("promote");
     let mut app = connect(&config, spec.ssl, "app", "app", true).await.expect("connect");
     assert_eq!(query_int(&mut app, "SELECT SUM(n) FROM made").await, 10);
     let collation = "SELECT COUNT(*) FROM information_schema.schemata WHERE schema_name = 'app_db' AND default_collation_name = 'utf8mb4_bin'";
-    assert_eq!(query_int(&mut app, collation).await, 1, "the first database is made as the settings say");
+    assert_eq!(query_int(&mut app, collation).await, 1, "the initial database follows the settings");
     let hour = "SELECT HOUR(CONVERT_TZ('2026-01-01 05:00:00', '+00:00', @@global.time_zone))";
     assert_eq!(query_int(&mut app, hour).await, 6, "time zones have names");
 
     let mut root: MySqlConnection = connect(&config, spec.ssl, "root", "it's \\ root", false).await.expect("connect as root");
     run(&mut root, "INSERT INTO app_db.made VALUES (5)").await.expect("root writes");
-    run(&mut root, "CREATE USER other@'%' IDENTIFIED BY 'Other.1'").await.expect("root makes accounts");
+    run(&mut root, "CREATE USER other@'%' IDENTIFIED BY 'Other.1'").await.expect("root creates accounts");
     for forbidden in ["SET GLOBAL read_only = OFF", "SET sql_log_bin = 0"] {
         assert!(run(&mut root, forbidden).await.is_err(), "{forbidden}");
     }

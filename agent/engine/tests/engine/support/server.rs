@@ -45,7 +45,7 @@ impl TestHost {
     pub(crate) fn pid(&self) -> Option<u32> {
         let mut server = self.server.lock().expect("lock");
         let child = server.as_mut()?;
-        child.try_wait().expect("look at the server").is_none().then(|| child.id())
+        child.try_wait().expect("poll the server").is_none().then(|| child.id())
     }
 
     pub(super) fn signal(&self, signal: Signal) -> Pid {
@@ -58,7 +58,7 @@ impl TestHost {
     pub(crate) fn suspend(&self) {
         let pid = self.signal(Signal::STOP);
         let options = WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT;
-        waitid(WaitId::Pid(pid), options).expect("wait until the server stands still");
+        waitid(WaitId::Pid(pid), options).expect("wait until the server is suspended");
     }
 
     pub(crate) fn resume(&self) {

@@ -113,7 +113,7 @@ async fn late_xa(cluster: &Cluster) {
     run(&mut started, &begin(3)).await.expect("begin");
     let Demoted::Fenced(last) = cluster.engine(0).demote(TIMEOUT).await.expect("demote") else { panic!("not fenced") };
     run(&mut prepared, "XA COMMIT '2'").await.expect_err("a commit after the final position");
-    run(&mut started, "XA PREPARE '3'").await.expect_err("a promise after the final position");
+    run(&mut started, "XA PREPARE '3'").await.expect_err("XA PREPARE after the final position");
     // A client that reconnects retries immediately.
     if let Ok(mut again) = cluster.try_client(0).await {
         run(&mut again, "XA COMMIT '2'").await.expect_err("a commit by another session");

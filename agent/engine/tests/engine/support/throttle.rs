@@ -29,7 +29,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
 
     set(format!("{count} = 5, GLOBAL {time} = 700")).await;
     delay(Duration::ZERO).await;
-    assert_eq!(settings().await, (5, 700), "nothing is changed but to brake");
+    assert_eq!(settings().await, (5, 700), "settings change only while throttling");
     delay(DELAY).await;
     let (mut client, started) = (cluster.client(0).await, Instant::now());
     insert(&mut client, 1).await.expect("write");

@@ -98,7 +98,7 @@ pub(crate) async fn share_certificate<'a>(
     (member, engine, host): (MemberId, &dyn Engine, &TestHost),
     others: impl Iterator<Item = (&'a ReplicationTls, &'a TestHost)>,
 ) {
-    let server_tls = engine.shown(host, TIMEOUT).await.expect("a look at the certificate").identity("127.0.0.1");
+    let server_tls = engine.shown(host, TIMEOUT).await.expect("read the certificate").identity("127.0.0.1");
     for (tls, host) in others {
         tls.set_peer(member, Some(server_tls.clone()));
         if host.pid().is_some() {
@@ -122,7 +122,7 @@ pub(crate) async fn check_replication_tls(recipe: &'static ServerSpec, test: &st
     cluster.wait_receiver(1, |receiver| receiver.is_some_and(|receiver| receiver.connected)).await;
     run(&mut app, &format!("INSERT INTO words VALUES ('{SECRET}')")).await.expect("write");
     wait_for(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM app_db.words", 1).await;
-    assert!(tap.received() > 1000 && !tap.has_captured(SECRET), "the row can be read on the way");
+    assert!(tap.received() > 1000 && !tap.has_captured(SECRET), "the row was sent in plain text");
 
     // A renewed certificate takes effect without interrupting any connection.
     let sent_before = tap.sent();
@@ -143,16 +143,16 @@ pub(crate) async fn check_replication_tls(recipe: &'static ServerSpec, test: &st
     } else {
         first.engine.renew_certificate(&first.host, new, TIMEOUT).await.expect("renew");
     }
-    let presented = cluster.engine(0).shown(&cluster.members[0].host, TIMEOUT).await.expect("look");
-    assert!(presented.expires_within(11 * DAY) && !presented.expires_within(9 * DAY), "the server shows the old one");
-    run(&mut app, "INSERT INTO words VALUES ('after')").await.expect("the session goes on");
+    let presented = cluster.engine(0).shown(&cluster.members[0].host, TIMEOUT).await.expect("poll");
+    assert!(presented.expires_within(11 * DAY) && !presented.expires_within(9 * DAY), "the server presents the old certificate");
+    run(&mut app, "INSERT INTO words VALUES ('after')").await.expect("the session survives");
     wait_for(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM app_db.words", 2).await;
-    assert!(tap.sent() - sent_before < 1000, "the stream began anew");
-    follow(cluster.members[0].config.port).await.expect("and a new one begins");
+    assert!(tap.sent() - sent_before < 1000, "the stream restarted");
+    follow(cluster.members[0].config.port).await.expect("a new session connects");
     cluster.wait_receiver(1, |receiver| receiver.is_some_and(|receiver| receiver.connected)).await;
 
     // Member accounts can log in only over TLS.
-    cluster.engine(0).demand_tls(&cluster.members[0].host, true, TIMEOUT).await.expect("demand TLS");
+    cluster.engine(0).demand_tls(&cluster.members[0].host, true, TIMEOUT).await.expect("require TLS");
     let without_tls = "SELECT COUNT(*) FROM mysql.user WHERE User REGEXP '^regent_m' AND ssl_type = ''";
     wait_for(&mut cluster.admin(0).await, without_tls, 0).await;
     follow(cluster.members[0].config.port).await.expect("follow by TLS");
@@ -165,8 +165,8 @@ pub(crate) async fn check_replication_tls(recipe: &'static ServerSpec, test: &st
         cluster
             .wait_receiver(1, |receiver| receiver.is_some_and(|receiver| receiver.error.contains("SSL connection error")))
             .await;
-        assert!(impostor.received() > 0, "the stranger was not asked");
-        assert!(!impostor.has_captured("regent_m2"), "the stranger was told who comes");
+        assert!(impostor.received() > 0, "the impostor was not contacted");
+        assert!(!impostor.has_captured("regent_m2"), "the impostor learned the account name");
     }
     follow(cluster.members[0].config.port).await.expect("back to m1");
     insert(&mut app, 1).await.expect("write");
@@ -180,7 +180,7 @@ pub(crate) async fn check_replication_tls(recipe: &'static ServerSpec, test: &st
     // Without DNS, a server is reached by IP address. This certificate has only the host name, so the agent verifies it.
     let new = authority.issue(&["db1".to_owned()], 10 * DAY).expect("a certificate");
     first.engine.renew_certificate(&first.host, new, TIMEOUT).await.expect("renew");
-    let server_tls = first.engine.shown(&first.host, TIMEOUT).await.expect("look").identity("db1");
+    let server_tls = first.engine.shown(&first.host, TIMEOUT).await.expect("poll").identity("db1");
     assert!(server_tls.named && !server_tls.numbered, "{server_tls:?}");
     let tls = cluster.engine(1).wire();
     tls.set_peer(MemberId(1), Some(server_tls));
@@ -191,16 +191,16 @@ pub(crate) async fn check_replication_tls(recipe: &'static ServerSpec, test: &st
     tls.write_anchors(second).await.expect("write the certificate");
     tls.set_ip_fallback(Some(MemberId(1)));
     let tap = Tap::in_front_of(cluster.members[0].config.port, None).await;
-    follow(tap.port).await.expect("follow by number");
+    follow(tap.port).await.expect("follow by IP address");
     cluster.wait_receiver(1, |receiver| receiver.is_some_and(|receiver| receiver.connected)).await;
     insert(&mut app, 2).await.expect("write");
     wait_for(&mut cluster.admin(1).await, "SELECT COUNT(*) FROM app_db.t", 3).await;
     let impostor = Tap::in_front_of(cluster.members[2].config.port, None).await;
     let _refused = follow(impostor.port).await;
     cluster.wait_receiver(1, |receiver| receiver.is_some_and(|receiver| !receiver.connected && !receiver.error.is_empty())).await;
-    assert!(impostor.received() > 0 && !impostor.has_captured("regent_m2"), "the stranger was told who comes");
+    assert!(impostor.received() > 0 && !impostor.has_captured("regent_m2"), "the impostor learned the account name");
     tls.set_ip_fallback(None);
-    assert!(tls.is_outdated(), "with a name server the receiver goes by itself");
+    assert!(tls.is_outdated(), "with DNS back, the receiver should connect directly");
 }
 
 /// A user-supplied certificate without its CA. No server can verify it, so the password could go to an impostor. The agent
@@ -215,14 +215,14 @@ async fn check_pinned_certificate(
     let leaf = new.chain.split_inclusive("-----END CERTIFICATE-----\n").next().expect("the server's own").to_owned();
     let leaf = Certificate { chain: leaf, key: new.key.clone() };
     first.engine.renew_certificate(&first.host, leaf, TIMEOUT).await.expect("renew");
-    let server_tls = first.engine.shown(&first.host, TIMEOUT).await.expect("look").identity("127.0.0.1");
+    let server_tls = first.engine.shown(&first.host, TIMEOUT).await.expect("poll").identity("127.0.0.1");
     assert!(server_tls.anchors.is_empty() && !server_tls.pin.is_empty(), "{server_tls:?}");
     let tls = cluster.engine(1).wire();
     tls.set_peer(MemberId(1), Some(server_tls));
     let own_tls = ServerTls { known: true, anchors: second.host.authority().certificate().to_owned(), ..ServerTls::default() };
     tls.set_peer(MemberId(2), Some(own_tls));
     tls.write_anchors(&second.host).await.expect("write the certificate");
-    assert!(tls.is_outdated(), "the receiver went by itself");
+    assert!(tls.is_outdated(), "the receiver connected directly");
     follow(first.config.port).await.expect("follow through the agent");
     cluster.wait_receiver(1, |receiver| receiver.is_some_and(|receiver| receiver.connected)).await;
     insert(app, 10).await.expect("write");
@@ -230,7 +230,7 @@ async fn check_pinned_certificate(
     let impostor = Tap::in_front_of(cluster.members[2].config.port, None).await;
     let _refused = follow(impostor.port).await;
     cluster.wait_receiver(1, |receiver| receiver.is_some_and(|receiver| !receiver.connected && !receiver.error.is_empty())).await;
-    assert!(impostor.received() > 0 && !impostor.has_captured("regent_m2"), "the stranger was told who comes");
+    assert!(impostor.received() > 0 && !impostor.has_captured("regent_m2"), "the impostor learned the account name");
 }
 
 async fn share_certificate_with(cluster: &Cluster, from: usize, to: usize) {

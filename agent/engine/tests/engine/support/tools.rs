@@ -98,7 +98,7 @@ fn wait_for_tool(mut child: Child, timeout: Duration) -> (i32, String) {
     }
     let started = Instant::now();
     let status = loop {
-        if let Some(status) = child.try_wait().expect("look at the tool") {
+        if let Some(status) = child.try_wait().expect("poll the tool") {
             break status;
         }
         if started.elapsed() > timeout {

@@ -50,12 +50,12 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     assert!(run(&mut app, "CREATE TABLE more (id INT)").await.is_err(), "it changes no definitions");
     let mut owner = client(0, "owner", "it's Other.1").await.expect("the owner");
     run(&mut owner, "CREATE TABLE later (id INT)").await.expect("the owner changes definitions");
-    assert!(run(&mut owner, "CREATE USER another@'%'").await.is_err(), "everything was lent for the scripts only");
+    assert!(run(&mut owner, "CREATE USER another@'%'").await.is_err(), "the scripts' privileges are revoked");
     let definer = "SELECT definer FROM information_schema.views WHERE table_name = 'seen'";
     let definer = sqlx::raw_sql(definer).fetch_one(&mut owner).await.expect("the view").get_unchecked::<String, _>(0);
-    assert_eq!(definer, "owner@%", "what the scripts made is the owner's");
-    run(&mut app, "INSERT INTO later VALUES (1)").await.expect("the application writes what was made later");
-    let mut reader = client(0, "reader", "it's Other.1").await.expect("who only reads");
+    assert_eq!(definer, "owner@%", "the owner owns the scripts' objects");
+    run(&mut app, "INSERT INTO later VALUES (1)").await.expect("the application writes to a table created later");
+    let mut reader = client(0, "reader", "it's Other.1").await.expect("the read-only account");
     assert_eq!(query_int(&mut reader, "SELECT COUNT(*) FROM seen, later").await, 1);
     assert!(run(&mut reader, "INSERT INTO t VALUES (2)").await.is_err());
 
@@ -63,13 +63,15 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     let login = users.renew_password(&change("it's-New.1", Some(NOW + 60)), TIMEOUT).await.expect("a new password");
     assert_eq!((login.user.as_str(), login.old_until), ("app", Some(NOW + 60)));
     assert_eq!(
-        users.renew_password(&change("it's-New.1", Some(NOW + 90)), TIMEOUT).await.expect("said again"),
+        users.renew_password(&change("it's-New.1", Some(NOW + 90)), TIMEOUT).await.expect("repeat the change"),
         Login { is_new: false, ..login }
     );
-    let third =
-        users.renew_password(&change("Third.123", Some(NOW + 60)), TIMEOUT).await.expect_err("somebody has the first one");
+    let third = users
+        .renew_password(&change("Third.123", Some(NOW + 60)), TIMEOUT)
+        .await
+        .expect_err("the first password is still in use");
     assert_eq!(third.fault, Fault::Refused, "{third}");
-    assert_eq!(users.end_old_passwords(NOW + 59, TIMEOUT).await.expect("a look"), Some(NOW + 60));
+    assert_eq!(users.end_old_passwords(NOW + 59, TIMEOUT).await.expect("poll"), Some(NOW + 60));
     let unknown = NewPassword { account: "nobody".to_owned(), ..change("Third.123", None) };
     assert_eq!(users.renew_password(&unknown, TIMEOUT).await.expect_err("no account").fault, Fault::Missing);
 
@@ -81,10 +83,11 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str) {
     }
     let users = cluster.engine(1).people();
     assert_eq!(users.end_old_passwords(NOW + 60, TIMEOUT).await.expect("the end"), None);
-    assert!(client(1, "app", "app").await.is_err(), "its time is over");
+    assert!(client(1, "app", "app").await.is_err(), "the old password has expired");
     client(1, "app", "it's-New.1").await.expect("the new one stays");
     users.renew_password(&change("Third.123", Some(NOW + 60)), TIMEOUT).await.expect("a third one");
-    let login = users.renew_password(&change("Fourth.123", None), TIMEOUT).await.expect("one that ends all others");
+    let login =
+        users.renew_password(&change("Fourth.123", None), TIMEOUT).await.expect("a change that revokes all other passwords");
     assert_eq!(login.old_until, None);
     for (password, is_valid) in [("it's-New.1", false), ("Third.123", false), ("Fourth.123", true)] {
         assert_eq!(client(1, "app", password).await.is_ok(), is_valid, "{password}");

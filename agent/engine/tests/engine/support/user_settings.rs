@@ -29,15 +29,15 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str, policy: &str, [
     let (first, second) = (cluster.engine(0), cluster.engine(1));
     let mut app = cluster.client(0).await;
     for id in 1..=3 {
-        first.probe_write(TIMEOUT).await.expect("a write probe, again and again");
+        first.probe_write(TIMEOUT).await.expect("a repeated write probe");
         insert(&mut app, id).await.expect("write");
     }
     let routines = "CREATE TRIGGER at_noon BEFORE INSERT ON t FOR EACH ROW SET NEW.at = '2026-01-01 12:00:00'; \
          CREATE FUNCTION one() RETURNS INT DETERMINISTIC RETURN 1";
-    run(&mut app, routines).await.expect("a migration makes a trigger and a function");
+    run(&mut app, routines).await.expect("create a trigger and a function");
 
     run(&mut cluster.admin(0).await, &format!("SET sql_log_bin = 0; {policy}")).await.expect("a policy for passwords");
-    first.include(MemberId(7), TIMEOUT).await.expect("a newcomer is let in");
+    first.include(MemberId(7), TIMEOUT).await.expect("include a new member");
     // As if m2 had been copied before m1 joined.
     let sql = format!("{unlock}; SET sql_log_bin = 0; {policy}; DROP USER regent_m1; {lock}");
     run(&mut cluster.admin(1).await, &sql).await.expect("the policy there, and no account of m1");
@@ -45,7 +45,7 @@ pub(crate) async fn check(spec: &'static ServerSpec, test: &str, policy: &str, [
     let Demoted::Fenced(position) = first.demote(TIMEOUT).await.expect("demote") else { panic!("not fenced") };
     cluster.freeze(1, Some(&position)).await;
     second.promote(&cluster.rule(1), TIMEOUT).await.expect("promote");
-    second.include(MemberId(1), TIMEOUT).await.expect("let m1 in");
+    second.include(MemberId(1), TIMEOUT).await.expect("admit m1");
     cluster.follow(0, 1, true).await.expect("the former primary follows");
     insert(&mut cluster.client(1).await, 10).await.expect("an acknowledged write");
     wait_for(&mut cluster.admin(0).await, "SELECT COUNT(*) FROM app_db.t", 4).await;
