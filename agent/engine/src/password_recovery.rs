@@ -14,7 +14,7 @@ use crate::mysql_family::session::literal;
 pub(crate) const INIT_FILE: &str = "regent-accounts.sql";
 
 /// Matches the members' replication accounts and the clone account.
-const MEMBER_ACCOUNTS: &str = "^regent_(clone|m[0-9]+(_async)?)$";
+pub(crate) const MEMBER_ACCOUNTS: &str = "^regent_(clone|m[0-9]+(_async)?)$";
 
 /// A server start that resets lost passwords.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -83,8 +83,7 @@ pub(crate) fn extra_accounts<'a>(application: &'a Application, owner: &Secret) -
 /// A password as `mysql_native_password` stores it.
 pub(crate) fn native_hash(password: &str) -> String {
     let twice = digest(&SHA1_FOR_LEGACY_USE_ONLY, digest(&SHA1_FOR_LEGACY_USE_ONLY, password.as_bytes()).as_ref());
-    let hash: String = twice.as_ref().iter().map(|byte| format!("{byte:02X}")).collect();
-    format!("*{hash}")
+    format!("*{}", hex::encode_upper(twice))
 }
 
 pub(crate) fn refused(reason: impl Into<String>) -> EngineError {

@@ -9,6 +9,7 @@ use super::state::Snapshot;
 use super::write::semi_sync_value;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
+use crate::mysql_family::clients;
 use crate::mysql_family::session::{Call, FOREIGN_ACK_WARNING, Session, literal};
 use crate::types::{Attached, SyncRule};
 
@@ -79,10 +80,7 @@ async fn end_foreign_acks(sql: &mut Session, call: &Call, threads: &[DumpThread]
     }
     for DumpThread { id, user, .. } in foreign {
         tracing::warn!(user, "{FOREIGN_ACK_WARNING}");
-        match sql.run(call, &format!("KILL CONNECTION {id}")).await {
-            Err(failed) if failed.number != 1094 => return Err(failed.into()),
-            _ => {}
-        }
+        clients::run_kill(sql, call, &format!("KILL CONNECTION {id}")).await?;
     }
     Ok(())
 }
@@ -122,11 +120,7 @@ pub(super) async fn exclude(sql: &mut Session, call: &Call, member: MemberId) ->
         let sessions = sessions_of(sql, call, member).await?;
         empty_polls = if sessions.is_empty() { empty_polls + 1 } else { 0 };
         for id in sessions {
-            match sql.run(call, &format!("KILL CONNECTION {id}")).await {
-                // The session has already ended.
-                Err(failed) if failed.number == 1094 => {}
-                other => other?,
-            }
+            clients::run_kill(sql, call, &format!("KILL CONNECTION {id}")).await?;
         }
         tokio::time::sleep(POLL_INTERVAL.min(call.remaining())).await;
     }

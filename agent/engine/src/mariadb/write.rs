@@ -234,11 +234,7 @@ async fn client_sessions(sql: &mut Session, call: &Call) -> Result<Vec<Row>, Sql
 
 pub(super) async fn kill_soft(sql: &mut Session, call: &Call, scope: &str, sessions: &[Row]) -> Result<(), EngineError> {
     for session in sessions.iter().filter_map(|row| row.number("id")) {
-        match sql.run(call, &format!("KILL SOFT {scope} {session}")).await {
-            // The session has already ended.
-            Err(failed) if failed.number == 1094 => {}
-            other => other?,
-        }
+        clients::run_kill(sql, call, &format!("KILL SOFT {scope} {session}")).await?;
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use super::state::gtids;
 use super::{Mysql, accounts};
 use crate::config::replication_account;
 use crate::error::{EngineError, Fault};
+use crate::mysql_family::clients;
 use crate::mysql_family::session::{Call, FOREIGN_ACK_WARNING, Row, Session, literal};
 use crate::types::{Attached, SyncRule};
 
@@ -87,11 +88,7 @@ impl Mysql {
             let sessions = session.rows(call, &list).await?;
             empty_polls = if sessions.is_empty() { empty_polls + 1 } else { 0 };
             for id in sessions.iter().filter_map(|row| row.number("id")) {
-                match session.run(call, &format!("KILL {id}")).await {
-                    // Error 1094 means that the session has already ended.
-                    Err(failed) if failed.number != 1094 => return Err(failed.into()),
-                    _ => {}
-                }
+                clients::run_kill(&mut session, call, &format!("KILL {id}")).await?;
             }
             if empty_polls < 2 {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -125,10 +122,7 @@ async fn end_foreign_acks(row: &Row, session: &mut Session, call: &Call) -> Resu
     }
     let (user, host) = (row.text("user"), row.text("host"));
     tracing::warn!(user, host, "{FOREIGN_ACK_WARNING}");
-    match session.run(call, &format!("KILL {}", row.text("id"))).await {
-        Err(failed) if failed.number != 1094 => Err(failed.into()),
-        _ => Ok(()),
-    }
+    clients::run_kill(session, call, &format!("KILL {}", row.text("id"))).await
 }
 
 fn attached(row: &Row) -> Option<Attached> {

@@ -101,9 +101,7 @@ fn name(account: &Row) -> String {
 }
 
 fn has_password(account: &Row, password: &str) -> Result<bool, EngineError> {
-    let stored = account.text("hashed");
-    let bytes: Vec<u8> =
-        (0..stored.len() / 2).filter_map(|index| u8::from_str_radix(stored.get(2 * index..2 * index + 2)?, 16).ok()).collect();
+    let bytes = hex::decode(account.text("hashed")).unwrap_or_default();
     match account.text("plugin") {
         "caching_sha2_password" => Ok(hash::verify(&bytes, password)),
         "mysql_native_password" => Ok(bytes == native_hash(password).as_bytes()),

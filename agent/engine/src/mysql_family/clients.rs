@@ -81,10 +81,15 @@ pub(crate) async fn kill(kind: EngineKind, session: &mut Session, call: &Call, i
     // A hard KILL on MariaDB would commit a transaction that waits for a replica.
     let kill = if kind == EngineKind::Mariadb { "KILL SOFT CONNECTION" } else { "KILL" };
     for id in ids {
-        match session.run(call, &format!("{kill} {id}")).await {
-            Err(failed) if failed.number == NO_SUCH_THREAD => {}
-            other => other?,
-        }
+        run_kill(session, call, &format!("{kill} {id}")).await?;
     }
     Ok(())
+}
+
+/// Runs a `KILL` statement. A session that has already ended is not an error.
+pub(crate) async fn run_kill(session: &mut Session, call: &Call, statement: &str) -> Result<(), EngineError> {
+    match session.run(call, statement).await {
+        Err(failed) if failed.number == NO_SUCH_THREAD => Ok(()),
+        other => Ok(other?),
+    }
 }

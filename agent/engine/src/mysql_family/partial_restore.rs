@@ -10,8 +10,8 @@ mod primary;
 
 use async_trait::async_trait;
 use plan::Plan;
-pub(crate) use primary::quote_grantee;
 use primary::{CreatedObjects, Primary};
+pub(crate) use primary::{LOADER, quote_grantee};
 use regent_core::EngineKind;
 use tokio::sync::Mutex;
 

@@ -5,6 +5,7 @@ use regent_core::EngineKind;
 use super::session::{Call, Session, SqlError, literal};
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
+use crate::password_recovery::MEMBER_ACCOUNTS;
 use crate::types::Upstream;
 
 /// The address that the receiver connects to: `upstream` itself, or the agent's relay, which verifies `upstream` on its behalf.
@@ -24,7 +25,7 @@ pub(crate) fn endpoint(config: &Config, kind: EngineKind, upstream: &Upstream, c
 pub(crate) async fn set_required(session: &mut Session, call: &Call, demand: bool) -> Result<(), SqlError> {
     let (mismatch, wanted) = if demand { ("''", "SSL") } else { ("'ANY'", "NONE") };
     let sql = format!(
-        "SELECT User AS user FROM mysql.user WHERE User REGEXP '^regent_(clone|m[0-9]+(_async)?)$' AND Host = '%' AND ssl_type = {mismatch}"
+        "SELECT User AS user FROM mysql.user WHERE User REGEXP '{MEMBER_ACCOUNTS}' AND Host = '%' AND ssl_type = {mismatch}"
     );
     for row in session.rows(call, &sql).await? {
         session.run(call, &format!("ALTER USER {}@'%' REQUIRE {wanted}", literal(row.text("user")))).await?;

@@ -20,6 +20,7 @@ use regent_core::{MemberId, Position};
 use tokio::time::Instant;
 
 use super::session::{Call, PersistentConnection, SessionGuard, Target, literal};
+use super::settings::RESERVED_ROLES;
 use super::{Postgres, examine, sync_rule, wal};
 use crate::config::{Config, replication_account};
 use crate::error::{EngineError, Fault};
@@ -249,7 +250,7 @@ impl ExternalServer for Server {
             .connect(Call::new("create accounts on the source server", DDL_TIMEOUT))
             .await
             .map_err(|error| self.with_context(error))?;
-        let roles = session.rows("SELECT rolname::text AS name FROM pg_roles WHERE rolname ~ '^regent(_|$)'").await?;
+        let roles = session.rows(RESERVED_ROLES).await?;
         let exists = |name: &str| roles.iter().any(|row| row.text("name") == name);
         if !exists("regent") {
             let password = literal(self.config.admin_password.reveal());

@@ -48,6 +48,9 @@ const PASS_FILE: &str = "regent.pgpass";
 /// All members' replication accounts belong to this role.
 pub(super) const REPLICAS_ROLE: &str = "regent_replicas";
 
+/// Lists the roles whose names Regent reserves.
+pub(super) const RESERVED_ROLES: &str = "SELECT rolname::text AS name FROM pg_roles WHERE rolname ~ '^regent(_|$)'";
+
 /// A start as a standby: detached, closed to clients, and without a sync rule.
 pub(super) fn standby(config: &Config, major: u32) -> Start {
     let mut start = common(config, &listen_addresses(&config.listen), major);

@@ -158,15 +158,12 @@ fn roles_sql(first: &str, second: &str, keep_until: u64) -> String {
 
 fn parse_role(row: &Row, password: &str) -> Role {
     let has_new = row.parse("iterations").is_some_and(|iterations| {
-        decode_hex(row.text("salt"))
-            .zip(decode_hex(row.text("stored")))
+        hex::decode(row.text("salt"))
+            .ok()
+            .zip(hex::decode(row.text("stored")).ok())
             .is_some_and(|(salt, stored)| scram_matches(password, iterations, &salt, &stored))
     });
     Role { name: row.text("name").to_owned(), can_login: row.flag("usable"), expires: row.parse("until"), has_new }
-}
-
-pub(super) fn decode_hex(hex: &str) -> Option<Vec<u8>> {
-    (0..hex.len() / 2).map(|index| u8::from_str_radix(hex.get(2 * index..2 * index + 2)?, 16).ok()).collect()
 }
 
 /// RFC 5802: StoredKey is the hash of ClientKey.
@@ -246,11 +243,9 @@ mod tests {
     /// The example from RFC 7677.
     #[test]
     fn password_is_checked_against_the_scram_verifier() {
-        let salt = decode_hex("5b6d99689d12358eeca04b141236fa81").unwrap();
-        let stored = decode_hex("586e5df283e6dceb5c3e791d8b8528ec191e664045ce971792e2e6b5bb13e2a6").unwrap();
+        let salt = hex::decode("5b6d99689d12358eeca04b141236fa81").unwrap();
+        let stored = hex::decode("586e5df283e6dceb5c3e791d8b8528ec191e664045ce971792e2e6b5bb13e2a6").unwrap();
         let iterations = NonZeroU32::new(4096).unwrap();
         assert!(scram_matches("pencil", iterations, &salt, &stored) && !scram_matches("pencils", iterations, &salt, &stored));
-        assert_eq!(decode_hex("0aff"), Some(vec![10, 255]));
-        assert_eq!(decode_hex("zz"), None);
     }
 }

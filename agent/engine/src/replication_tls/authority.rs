@@ -93,7 +93,7 @@ fn generate() -> Result<String, rcgen::Error> {
 pub(super) fn generate_ca(name: &str, depth: u8) -> Result<String, rcgen::Error> {
     let key = KeyPair::generate()?;
     // Successive CAs of one server must have different names.
-    let suffix: String = key.public_key_raw().iter().rev().take(8).map(|byte| format!("{byte:02x}")).collect();
+    let suffix = hex::encode(key.public_key_raw().iter().rev().take(8).copied().collect::<Vec<u8>>());
     let certificate = ca_params(&format!("{name} {suffix}"), depth).self_signed(&key)?;
     Ok(format!("{}{}", key.serialize_pem(), certificate.pem()).replace('\r', ""))
 }

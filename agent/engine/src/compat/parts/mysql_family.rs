@@ -11,12 +11,9 @@ use super::{Parts, job};
 use crate::bootstrap::option_file;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
-use crate::mysql_family::partial_restore::{admin_target, quote_grantee};
+use crate::mysql_family::partial_restore::{LOADER, admin_target, quote_grantee};
 use crate::mysql_family::session::{Call, Session, identifier, literal};
 use crate::partial_restore::{Part, already_exists, not_found};
-
-/// The account that loads a dump into MariaDB. The agent's own bypasses `read_only`, and its sessions survive a demotion.
-const LOADER: &str = "restore_part";
 
 macro_rules! impl_parts {
     ($engine:ident) => {

@@ -11,7 +11,7 @@ use crate::mysql_family::session::{Session, Target, identifier, literal};
 use crate::partial_restore::{Part, STAGING, already_exists};
 
 /// The account that loads a copy into MariaDB. The agent's own bypasses `read_only`, and its sessions survive a demotion.
-const LOADER: &str = "restore_part";
+pub(crate) const LOADER: &str = "restore_part";
 /// "Can't create database; database exists".
 const DB_EXISTS: u16 = 1007;
 

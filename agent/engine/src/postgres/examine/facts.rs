@@ -10,7 +10,7 @@ use super::super::wal;
 use crate::client_rules::ClientRules;
 use crate::error::{EngineError, Fault};
 use crate::examine::SocketLogin;
-use crate::postgres::user_accounts::decode_hex;
+use crate::postgres::settings::RESERVED_ROLES;
 
 /// Generous, because some queries run in every database.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -142,8 +142,7 @@ impl Facts {
             certificates: Vec::new(),
             tablespaces: names(&mut session, "SELECT spcname::text AS name FROM pg_tablespace WHERE oid NOT IN (1663, 1664)")
                 .await?,
-            reserved_roles: names(&mut session, "SELECT rolname::text AS name FROM pg_roles WHERE rolname ~ '^regent(_|$)'")
-                .await?,
+            reserved_roles: names(&mut session, RESERVED_ROLES).await?,
             logical_slots: names(&mut session, &format!("{slots}'logical'")).await?,
             physical_slots: names(&mut session, &format!("{slots}'physical'")).await?,
             standbys: names(&mut session, STANDBYS).await?,
@@ -206,7 +205,7 @@ async fn pairs(session: &mut SessionGuard<'_>, sql: &str) -> Result<Vec<(String,
 
 /// Decodes a file that was read as hex. Its comments may not be valid text in the database's encoding.
 fn file_text(row: &Row, column: &str) -> String {
-    String::from_utf8_lossy(&decode_hex(row.text(column)).unwrap_or_default()).into_owned()
+    String::from_utf8_lossy(&hex::decode(row.text(column)).unwrap_or_default()).into_owned()
 }
 
 /// Reads only the TLS files outside the data directory. The others are cloned with it.

@@ -11,6 +11,7 @@ use super::{CONTROL_DB, DEFAULT_DB, LogicalMigration, SHORT_TIMEOUT, definitions
 use crate::config::Secret;
 use crate::error::{EngineError, Fault};
 use crate::examine::{Finding, PreflightReport, SourceProfile, is_managed};
+use crate::postgres::settings::RESERVED_ROLES;
 
 /// The result of one inspection of both servers.
 #[derive(Clone, Debug, Default)]
@@ -89,8 +90,7 @@ impl LogicalMigration {
         let with_context = |error: EngineError| EngineError { detail: format!("{address}: {}", error.detail), ..error };
         let mut session = control.connect(call).await.map_err(with_context)?;
         let mut server = Server::from_row(&session.row(&Server::query(&self.name)).await?);
-        server.reserved_roles =
-            names(&mut session, "SELECT rolname::text AS name FROM pg_roles WHERE rolname ~ '^regent(_|$)'").await?;
+        server.reserved_roles = names(&mut session, RESERVED_ROLES).await?;
         let others = format!(
             "SELECT slot_name::text AS name FROM pg_replication_slots WHERE slot_name ~ '^regent_move_in_' AND slot_name !~ '^{}'",
             self.name

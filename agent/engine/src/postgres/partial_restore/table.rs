@@ -86,6 +86,14 @@ fn oid_list(ids: &Ids) -> String {
     ids.iter().map(|(_, oid)| format!("{oid}, ")).chain(["0".to_owned()]).collect()
 }
 
+/// A subquery for the statements that grant `privileges` (rows of `aclexplode`) on `schema` (an SQL expression).
+fn schema_grants(schema: &str, privileges: &str) -> String {
+    format!(
+        "(SELECT string_agg(format(E'GRANT %s ON SCHEMA %I TO %s;\\n', privilege_type, {schema}, \
+         CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END), '') FROM {privileges})"
+    )
+}
+
 impl Planner<'_> {
     fn exists(&self, object: &Object) -> bool {
         self.live.as_ref().is_none_or(|live| live.contains(object))
@@ -190,11 +198,10 @@ impl Planner<'_> {
 
     /// Only the roles that may use the schema of `table` may use the new one.
     async fn create_schema_of_copy(&mut self, schema: &str, table: &str) -> Result<(), EngineError> {
+        let usage = "aclexplode(coalesce(nspacl, acldefault('n', nspowner))) WHERE privilege_type = 'USAGE'";
+        let grants = schema_grants(&literal(schema), usage);
         self.run_each(&format!(
-            "SELECT concat(format('CREATE SCHEMA %I AUTHORIZATION %s;', {0}, relowner::regrole), \
-                (SELECT string_agg(format('GRANT USAGE ON SCHEMA %I TO %s;', {0}, \
-                    CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END), '') \
-                FROM aclexplode(coalesce(nspacl, acldefault('n', nspowner))) WHERE privilege_type = 'USAGE')) AS name \
+            "SELECT concat(format('CREATE SCHEMA %I AUTHORIZATION %s;', {0}, relowner::regrole), {grants}) AS name \
              FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
              WHERE c.oid = {1}::regclass AND NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = {0})",
             literal(schema),
@@ -307,11 +314,10 @@ impl Planner<'_> {
 
     /// `pg_dump` would not create `public`.
     async fn create_schemas(&mut self, schemas: &Ids) -> Result<String, EngineError> {
+        let grants = schema_grants("nspname", "aclexplode(nspacl)");
         let statements = format!(
             "SELECT concat(format(E'CREATE SCHEMA IF NOT EXISTS %I AUTHORIZATION %s;\\n', nspname, nspowner::regrole), \
-             (SELECT string_agg(format(E'GRANT %s ON SCHEMA %I TO %s;\\n', privilege_type, nspname, \
-             CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END), '') FROM aclexplode(nspacl))) AS name \
-             FROM pg_namespace WHERE oid IN ({})",
+             {grants}) AS name FROM pg_namespace WHERE oid IN ({})",
             oid_list(schemas)
         );
         Ok(names(&mut self.session, &statements).await?.concat())
