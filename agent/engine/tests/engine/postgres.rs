@@ -6,6 +6,7 @@ mod cluster;
 mod consistency;
 mod customization;
 mod managed_settings;
+mod partial_restore;
 mod password_reset;
 mod recovery_conflict;
 mod rewind;

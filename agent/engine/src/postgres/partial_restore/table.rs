@@ -212,9 +212,11 @@ impl Planner<'_> {
 
     /// Moves the tables into `schema`, with the sequences that they advance and with whatever the primary lacks.
     async fn move_into(&mut self, schema: &str) -> Result<(), EngineError> {
+        // The backup may hold an earlier copy. A child table of the same name is part of this restore, and must stay.
         self.run_each(&format!(
-            "SELECT format('DROP TABLE IF EXISTS %I.%I CASCADE', {0}, relname) FROM pg_class c \
-                JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid IN ({1}) AND nspname <> {0}",
+            "SELECT format('DROP TABLE IF EXISTS %I.%I CASCADE', {0}, relname) AS name FROM pg_class c \
+                JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid IN ({1}) AND nspname <> {0} \
+                AND to_regclass(format('%I.%I', {0}, relname))::oid NOT IN ({1})",
             literal(schema),
             self.oids
         ))
