@@ -168,7 +168,8 @@ pub(super) fn setting(name: &str, value: &str) -> String {
 
 /// A password file line that matches every host.
 pub(super) fn pass_line(account: &str, password: &Secret) -> String {
-    format!("*:*:*:{account}:{}\n", password.reveal().replace('\\', "\\\\").replace(':', "\\:"))
+    let escape = |field: &str| field.replace('\\', "\\\\").replace(':', "\\:");
+    format!("*:*:*:{}:{}\n", escape(account), escape(password.reveal()))
 }
 
 /// A standby needs at least its primary's value for these. No others are raised, because clients can inject text into the log.
@@ -328,5 +329,10 @@ mod tests {
         let start = standby(&config(&[]), 17);
         assert!(start.args.iter().all(|arg| !arg.contains("admin") && !arg.contains("a:b")));
         assert_eq!(pass_line("regent_m2", &config(&[]).replication_password), "*:*:*:regent_m2:a\\:b\\\\c\n");
+    }
+
+    #[test]
+    fn password_file_escapes_the_account() {
+        assert_eq!(pass_line("a:b\\c", &Secret::new("secret")), "*:*:*:a\\:b\\\\c:secret\n");
     }
 }
