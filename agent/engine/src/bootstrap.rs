@@ -160,7 +160,7 @@ pub(crate) fn option_file(config: &Config, section: &str, socket: &str) -> Strin
     login_options(section, "regent", &config.admin_password, socket)
 }
 
-fn login_options(section: &str, user: &str, password: &Secret, socket: &str) -> String {
+pub(crate) fn login_options(section: &str, user: &str, password: &Secret, socket: &str) -> String {
     let quoted = |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"");
     format!("[{section}]\nuser=\"{}\"\npassword=\"{}\"\nsocket={socket}\n", quoted(user), quoted(password.reveal()))
 }

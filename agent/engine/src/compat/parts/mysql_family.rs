@@ -8,7 +8,7 @@ use regent_core::EngineKind;
 use regent_supervisor::protocol::{FileContent, Job, Tool};
 
 use super::{Parts, job};
-use crate::bootstrap::option_file;
+use crate::bootstrap::login_options;
 use crate::config::Config;
 use crate::error::{EngineError, Fault};
 use crate::mysql_family::partial_restore::{LOADER, admin_target, quote_grantee};
@@ -75,10 +75,10 @@ impl Dialect {
     }
 
     /// The option file with which a tool logs in over the socket in the run directory.
-    fn login_file(&self, config: &Config, name: &str) -> FileContent {
+    fn login_file(&self, config: &Config, user: &str, name: &str) -> FileContent {
         let socket = config.run_dir.join(self.tools().2).display().to_string();
         let no_tls = if self.kind == EngineKind::Mariadb { "skip-ssl\n" } else { "" };
-        let text = option_file(config, "client", &socket) + "default-character-set=utf8mb4\n" + no_tls;
+        let text = login_options("client", user, &config.admin_password, &socket) + "default-character-set=utf8mb4\n" + no_tls;
         FileContent { path: config.run_dir.join(name), text }
     }
 
@@ -100,7 +100,7 @@ impl Dialect {
         if !existing.contains(part.table.as_ref().unwrap_or(&part.database)) {
             return Err(not_found(call.action, part, &existing));
         }
-        let secret = self.login_file(config, "part-out.cnf");
+        let secret = self.login_file(config, "regent", "part-out.cnf");
         let mut args = vec![format!("--defaults-file={}", secret.path.display())];
         args.extend(
             ["--single-transaction", "--quick", "--hex-blob", "--no-tablespaces", "--skip-add-locks", "--routines"]
@@ -168,10 +168,8 @@ impl Dialect {
             _ if existing.is_some() => return Err(already_exists(call.action, &format!("a database {into}"))),
             _ => {}
         }
-        let mut secret = self.login_file(config, "part-in.cnf");
-        if self.kind == EngineKind::Mariadb {
-            secret.text = secret.text.replacen("user=regent\n", &format!("user={LOADER}\n"), 1);
-        }
+        let user = if self.kind == EngineKind::Mariadb { LOADER } else { "regent" };
+        let secret = self.login_file(config, user, "part-in.cnf");
         let args =
             vec![format!("--defaults-file={}", secret.path.display()), "--binary-mode".to_owned(), format!("--database={into}")];
         Ok(job(self.tools().1, args, Vec::new(), secret, (Some(from), None)))
@@ -191,9 +189,10 @@ impl Dialect {
         sql.run(call, &format!("{verb} {}", identifier(into))).await?;
         if self.kind == EngineKind::Mariadb {
             let (password, pattern) = (literal(config.admin_password.reveal()), identifier(&into.replace('_', "\\_")));
+            // Definitions may use tables, sequences and functions of other databases.
             let account = format!(
                 "CREATE OR REPLACE USER {LOADER}@localhost IDENTIFIED BY {password}; GRANT ALL ON {pattern}.* TO {LOADER}@localhost; \
-                 GRANT SET USER ON *.* TO {LOADER}@localhost"
+                 GRANT SET USER, SELECT, INSERT, EXECUTE ON *.* TO {LOADER}@localhost"
             );
             sql.run(call, &account).await?;
         }

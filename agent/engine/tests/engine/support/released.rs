@@ -1,7 +1,8 @@
 //! A program written against release `2485ba03`.
 
+use regent_core::EngineKind;
 use regent_engine::{Engine, Host as _, Part};
-use regent_supervisor::protocol::{Rpc, RpcReply};
+use regent_supervisor::protocol::{Job, Rpc, RpcReply};
 
 use super::TestHost;
 use super::cluster::{Cluster, ServerSpec};
@@ -21,6 +22,10 @@ pub(crate) async fn copy_table(engine: &dyn Engine, host: &TestHost, table: &str
     run(parts.take_out(&part, "copied", &file, TIMEOUT).await.expect("the dump")).await;
     between.await;
     let load = parts.put_in(&part, "copied", &file, TIMEOUT).await.expect("the load");
+    if engine.kind() == EngineKind::Mariadb {
+        let is_limited = matches!(&load, Job::Tool { secrets, .. } if secrets[0].text.contains("user=\"restore_part\""));
+        assert!(is_limited, "the load uses an account that bypasses read_only");
+    }
     parts.begin(&part, "copied", TIMEOUT).await.expect("begin");
     run(load).await;
     parts.settle(&part, "copied", true, TIMEOUT).await.expect("settle");
