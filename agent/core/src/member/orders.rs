@@ -30,7 +30,7 @@ impl Member {
         if let Some(live) = self.writable_epoch()
             && self.state.epoch > live
         {
-            self.kill(&format!("{} was selected as primary", self.state.epoch));
+            self.kill(&format!("a successor was selected as primary in {}", self.state.epoch));
         }
     }
 

@@ -144,7 +144,7 @@ const ROWS: &[Row] = &[
             }
             (promoted(), Input::State(Arc::new(state)))
         },
-        then: |output| matches!(output, Output::Kill { reason } if reason.contains("e3")),
+        then: |output| matches!(output, Output::Kill { reason } if reason.contains("as primary in e3")),
     },
     Row {
         what: "a server that does not run when it is to be killed has ended",
