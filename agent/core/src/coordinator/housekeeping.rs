@@ -199,7 +199,7 @@ impl Coordinator {
             Some(to) if let Some(problem) = self.address_problem(to) => Some(format!("{to}: {problem}")),
             Some(to) if has_bad_rows(to) => {
                 let table = self.wrong_table(to).unwrap_or_default();
-                Some(format!("{to} has incorrect rows in {table}: reclone it with `regentctl reinit {to}`"))
+                Some(format!("{to} has incorrect rows in {table}: reclone it with `regentctl reclone {to}`"))
             }
             Some(to) if eligible(to).is_some() && lags(to) => {
                 let lag_s = self.reports.get(&to).and_then(|last| last.report.lag_ms).unwrap_or(0) / 1000;

@@ -72,7 +72,7 @@ impl CloneLimiter {
     pub(super) fn refusal(&self, epoch: Epoch) -> Option<String> {
         (self.count >= CLONES_MAX && self.last.is_some_and(|(last, _)| last == epoch)).then(|| {
             Reason::RetryLimitReached
-                .tag(format!("{CLONES_MAX} clones did not help: find the cause, then run `regentctl reinit`"))
+                .tag(format!("{CLONES_MAX} clones did not help: find the cause, then run `regentctl reclone`"))
         })
     }
 

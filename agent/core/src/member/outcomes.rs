@@ -141,7 +141,7 @@ impl Member {
                 // Data of unknown origin are never wiped without an operator's request.
                 self.problem = format!(
                     "its data are unknown to this cluster and have a different history ({reason}): nothing was changed; empty \
-                     the data directory, or run regentctl reinit --force"
+                     the data directory, or run regentctl reclone --force"
                 );
                 self.follow_later(now);
             }

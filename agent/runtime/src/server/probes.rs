@@ -300,7 +300,7 @@ impl Prober {
         tracing::warn!(%error, reclone, "The server version is older than its data; a replica is recloned if that is safe");
         let warning = format!(
             "{} is newer than its server, and procedures, events or accounts may fail: start the newer server again, or \
-             reclone it from an unaffected member (`regentctl reinit`)",
+             reclone it from an unaffected member (`regentctl reclone`)",
             error.detail
         );
         self.shared.downgrade_warning.send_replace(Some(warning).filter(|_| !reclone));

@@ -16,7 +16,7 @@ use super::{Executor, PEER_TIMEOUT, TIMEOUT};
 const FOLLOW: &str = "follow";
 /// The error on a member whose site was declared lost or served on its own, and was fenced when the sites reconnected.
 const UNREPLICATED_WRITES: &str = "it may hold acknowledged writes that the other site never received: nothing was changed. To \
-     discard them: `regentctl reinit MEMBER`. To keep them: stop the other site permanently, then `regentctl take-over --lost \
+     discard them: `regentctl reinit MEMBER`. To keep them: stop the other site permanently, then `regentctl cutover --lost \
      --to MEMBER`";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time for a replica of the other site to reach its primary's position.

@@ -257,7 +257,7 @@ impl Driver {
         let verdict = arbitrate(primary, own, others);
         let wrong = matches!(verdict, Verdict::Replica(_));
         let state = self.state.borrow().clone();
-        let hint = format!("`regentctl reinit {me}` reclones it from the primary");
+        let hint = format!("`regentctl reclone {me}` reclones it from the primary");
         let (reclone, action) = match verdict {
             Verdict::Primary(other) => {
                 let reason = format!("{other} matches {me}, so the primary's table may be the wrong one: nothing is changed");
