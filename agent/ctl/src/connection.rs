@@ -159,7 +159,11 @@ fn pod_tls_config() -> Option<Arc<ClientConfig>> {
 fn read_tokens(path: &Path) -> Result<Vec<String>, Failure> {
     let text = std::fs::read_to_string(path)
         .map_err(|error| Failure::Usage(format!("cannot read the token file {}: {error}", path.display())))?;
-    Ok(text.trim_start_matches('\u{feff}').lines().map(|line| line.trim().to_owned()).filter(|line| !line.is_empty()).collect())
+    Ok(parse_tokens(&text))
+}
+
+pub(crate) fn parse_tokens(text: &str) -> Vec<String> {
+    text.trim_start_matches('\u{feff}').lines().map(|line| line.trim().to_owned()).filter(|line| !line.is_empty()).collect()
 }
 
 fn tls_config(ca: &Path, identity: Option<&(PathBuf, PathBuf)>) -> Result<ClientConfig, Failure> {

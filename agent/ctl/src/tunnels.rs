@@ -107,7 +107,7 @@ impl Tunnels {
             let secret = tokio::task::spawn_blocking(move || kubectl_json(&options, &["get", "secret", &name]));
             let secret = secret.await.map_err(|error| Failure::Usage(error.to_string()))??;
             let text = Secret::from_json(secret)?.get("token")?;
-            Ok::<_, Failure>(text.lines().map(|line| line.trim().to_owned()).filter(|line| !line.is_empty()).collect())
+            Ok::<_, Failure>(crate::connection::parse_tokens(&text))
         };
         self.tokens.get_or_try_init(|| read).await.map(Vec::as_slice)
     }

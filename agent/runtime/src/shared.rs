@@ -6,11 +6,11 @@ use std::sync::{Arc, OnceLock, RwLock};
 use std::time::Duration;
 
 use regent_consensus::{CallError, Consensus};
-use regent_core::MemberId;
 use regent_core::lineage::Lineage;
 use regent_core::member::StartupAid;
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::view::{ClusterView, MemberView, VolumeView};
+use regent_core::{ClusterState, MemberId};
 use regent_engine::Host;
 use regent_node::external::ExternalPrimary;
 use tokio::sync::{Notify, mpsc, watch};
@@ -121,6 +121,10 @@ impl Shared {
         self.consensus.get().expect("set before any task starts")
     }
 
+    pub(crate) fn state(&self) -> Arc<ClusterState> {
+        Arc::clone(&self.consensus().state().borrow().state)
+    }
+
     pub(crate) fn host(&self) -> &dyn Host {
         self.host.get().expect("set before any operation starts; a witness runs none").as_ref()
     }
@@ -155,7 +159,7 @@ impl Shared {
 
     /// Reclones this member on an operator's request. On a standby cluster, this accepts the other site's current data.
     pub(crate) async fn request_reclone(&self) {
-        let state = Arc::clone(&self.consensus().state().borrow().state);
+        let state = self.state();
         if let Some(source) = self.external.as_ref().filter(|source| source.is_site() && state.is_standby()) {
             source.save_lineage(Some(Lineage::discarded().in_cluster(&state))).await;
         }

@@ -4,7 +4,6 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use regent_core::ClusterState;
 use regent_core::member::Input;
 use regent_core::message::{PeerReply, PeerRequest, Role};
 use regent_core::shutdown::{can_switch_over, waits_for_primary};
@@ -47,7 +46,7 @@ pub(crate) async fn leave(preflight: Preflight, budget: Duration) {
 
 async fn let_primary_go_first(shared: &Arc<Shared>) {
     let started = Instant::now();
-    while waits_for_primary(&state(shared), own_role(shared), &peers(shared).await, started.elapsed()) {
+    while waits_for_primary(&shared.state(), own_role(shared), &peers(shared).await, started.elapsed()) {
         sleep(POLL).await;
     }
 }
@@ -56,7 +55,7 @@ async fn let_primary_go_first(shared: &Arc<Shared>) {
 /// successor, and without archiving its last commit.
 async fn until_switchover_is_possible(shared: &Arc<Shared>) {
     sleep(POLL).await;
-    while !can_switch_over(&state(shared), shared.me, &peers(shared).await) {
+    while !can_switch_over(&shared.state(), shared.me, &peers(shared).await) {
         sleep(POLL).await;
     }
 }
@@ -66,7 +65,7 @@ async fn until_no_switchover(shared: &Arc<Shared>) {
     while rounds < NO_TARGET_ROUNDS {
         sleep(POLL).await;
         let no_target =
-            shared.serving.load(Ordering::Relaxed) && !can_switch_over(&state(shared), shared.me, &peers(shared).await);
+            shared.serving.load(Ordering::Relaxed) && !can_switch_over(&shared.state(), shared.me, &peers(shared).await);
         rounds = if no_target { rounds + 1 } else { 0 };
     }
 }
@@ -74,16 +73,12 @@ async fn until_no_switchover(shared: &Arc<Shared>) {
 /// The status of each other member that answers.
 pub(crate) async fn peers(shared: &Arc<Shared>) -> Vec<MemberView> {
     let mut calls = JoinSet::new();
-    for id in state(shared).members.keys().copied().filter(|id| *id != shared.me) {
+    for id in shared.state().members.keys().copied().filter(|id| *id != shared.me) {
         let shared = Arc::clone(shared);
         calls.spawn(async move { shared.consensus().call(id, PeerRequest::MemberStatus, RPC_TIMEOUT).await });
     }
     let view = |reply| if let Ok(PeerReply::Member(view)) = reply { Some(*view) } else { None };
     calls.join_all().await.into_iter().filter_map(view).collect()
-}
-
-fn state(shared: &Shared) -> Arc<ClusterState> {
-    Arc::clone(&shared.consensus().state().borrow().state)
 }
 
 fn own_role(shared: &Shared) -> Role {

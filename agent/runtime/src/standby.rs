@@ -86,7 +86,7 @@ impl Standby {
         let mut routed = String::new();
         loop {
             sleep(DISCOVERY_INTERVAL).await;
-            let state = Arc::clone(&self.shared.consensus().state().borrow().state);
+            let state = self.shared.state();
             let Some((external, site)) = self.site() else { continue };
             if !state.is_standby() {
                 routed.clear();
@@ -138,7 +138,7 @@ impl Standby {
     }
 
     fn cluster_id(&self) -> String {
-        let state = Arc::clone(&self.shared.consensus().state().borrow().state);
+        let state = self.shared.state();
         state.created.as_ref().map(|created| created.cluster_id.clone()).unwrap_or_default()
     }
 
@@ -146,7 +146,7 @@ impl Standby {
         let mut setup = SourceSetup::default();
         let mut checked = None;
         loop {
-            let state = Arc::clone(&self.shared.consensus().state().borrow().state);
+            let state = self.shared.state();
             sleep(state.settings.renew_interval().min(PROBE_TIMEOUT)).await;
             let is_leader = self.shared.consensus().leadership().borrow().is_leader;
             let is_primary =

@@ -1,7 +1,6 @@
 //! Collects the facts from all members at once. It only reads, and each request has the client's timeout.
 
 use futures_util::future::join_all;
-use jiff::Timestamp;
 use regent_client::{Reply, StatusCode};
 use regent_core::view::{ClusterView, MemberView};
 use serde::de::DeserializeOwned;
@@ -10,11 +9,12 @@ use super::facts::{Agent, ClockOffset, Fact, Facts, Missing, Port};
 use super::probe;
 use crate::client::{Client, check_status};
 use crate::failure::Failure;
+use crate::journal::now_ms;
 
 pub(super) async fn facts(client: &Client) -> Facts {
     let given = client.addresses();
     let agents = query_all(client, &given).await;
-    let mut facts = Facts { now_ms: now_ms(), cluster: best_view(&agents), agents, ports: None };
+    let mut facts = Facts { now_ms: now_ms().cast_signed(), cluster: best_view(&agents), agents, ports: None };
 
     let remaining = facts.members().filter(|member| facts.agent(member).is_err() && !given.contains(&member.api_address));
     let remaining: Vec<String> = remaining.map(|member| member.api_address.clone()).collect();
@@ -50,7 +50,7 @@ async fn query_agent(client: &Client, address: &str, cluster: Fact<Reply>) -> Ag
         Ok(_) => get(client, address, path).await,
         Err(missing) => Err(missing.clone()),
     };
-    let (sent_ms, own, received_ms) = (now_ms(), read(client, "/patroni").await, now_ms());
+    let (sent_ms, own, received_ms) = (now_ms().cast_signed(), read(client, "/patroni").await, now_ms().cast_signed());
     let date = own.as_ref().map_err(Clone::clone).and_then(|reply| reply.date.ok_or(Missing::NotReported));
     Agent {
         address: address.to_owned(),
@@ -96,8 +96,4 @@ pub(super) async fn get(client: &Client, address: &str, path: &str) -> Fact<Repl
 
 pub(super) fn parse<T: DeserializeOwned>(reply: Fact<Reply>) -> Fact<T> {
     reply?.json().map_err(|error| Missing::BadReply(format!("cannot parse the response: {error}")))
-}
-
-fn now_ms() -> i64 {
-    Timestamp::now().as_millisecond()
 }

@@ -193,7 +193,7 @@ pub(crate) fn new_request(shared: &Shared, to: Option<RestoreAction>, dry_run: b
         founding: None,
         options: RestoreOptions::default(),
         dry_run,
-        system_id: state(shared).system_id.clone(),
+        system_id: shared.state().system_id.clone(),
     }
 }
 
@@ -233,7 +233,7 @@ fn validate(shared: &Shared, cluster: &ClusterView, target: &RestoreAction) -> R
     // A lost host must not block a restore. `become_primary` checks again, and first waits for those that are merely late.
     let reporting: Vec<_> = cluster.members.iter().filter(|member| member.age_ms.is_some()).cloned().collect();
     upgrade::check_agents(&reporting, false)?;
-    restore::obstacle(&state(shared), shared.me, target).map_or(Ok(()), refuse)
+    restore::obstacle(&shared.state(), shared.me, target).map_or(Ok(()), refuse)
 }
 
 /// Has the archiver run `regent restore`, and returns the output.
@@ -266,7 +266,7 @@ pub(crate) async fn run_while(
 async fn cancel(shared: &Arc<Shared>) -> Result<Value, ActError> {
     let guard = CANCEL_LOCK.lock().await;
     let job = RestoreJob::read(&shared.agent_dir).filter(|job| !job.finished);
-    if job.as_ref().is_some_and(|job| job.prior_swaps.is_some()) && restore::is_upgrade_due(&state(shared), shared.me) {
+    if job.as_ref().is_some_and(|job| job.prior_swaps.is_some()) && restore::is_upgrade_due(&shared.state(), shared.me) {
         return upgrade::cancel(shared).await;
     }
     let job = job.filter(|job| job.prior_swaps.is_none());
@@ -325,7 +325,7 @@ async fn drive(preflight: &Preflight, mut job: RestoreJob) -> Result<(), String>
         if !job.is_active(shared) {
             return Ok(());
         }
-        let ticket = job.swap(shared).ticket(&state(shared)).ok_or("this member has no pre-restore data")?;
+        let ticket = job.swap(shared).ticket(&shared.state()).ok_or("this member has no pre-restore data")?;
         (job.prior_swaps, job.incarnation) = (Some(ticket.since), ticket.life);
         job.write(shared)?;
     }
@@ -336,10 +336,6 @@ fn last_line(output: &str) -> String {
     output.lines().last().unwrap_or("`regent restore` failed without an error message").to_owned()
 }
 
-pub(crate) fn state(shared: &Shared) -> Arc<ClusterState> {
-    Arc::clone(&shared.consensus().state().borrow().state)
-}
-
 /// Makes this member primary, so that the pre-restore data that it retains include all writes. Also checks that all agents can
 /// read the swap command.
 async fn become_primary(preflight: &Preflight, job: &mut RestoreJob) -> Result<(), String> {
@@ -348,7 +344,7 @@ async fn become_primary(preflight: &Preflight, job: &mut RestoreJob) -> Result<(
     let deadline = Instant::now() + PROMOTION_TIMEOUT;
     let (mut reason, mut ready_since): (_, Option<Instant>) = (String::new(), None);
     while Instant::now() < deadline {
-        let cluster = state(shared);
+        let cluster = shared.state();
         let next = job.swap(shared).become_primary(&cluster);
         let is_ready = next == Next::Done;
         if (is_ready && job.is_undo) || !job.is_active(shared) {
@@ -415,7 +411,7 @@ async fn swap_data(shared: &Shared, job: &RestoreJob) -> Result<(), String> {
     let deadline = Instant::now() + SWAP_TIMEOUT + Duration::from_secs(job.upgrade_limit_s.unwrap_or(0).into());
     let mut reason = String::new();
     while Instant::now() < deadline {
-        match swap.advance(&state(shared), ticket) {
+        match swap.advance(&shared.state(), ticket) {
             Next::Wait => {}
             Next::Done => return Ok(()),
             Next::Refused(reason) => return Err(reason),
@@ -434,7 +430,7 @@ async fn swap_data(shared: &Shared, job: &RestoreJob) -> Result<(), String> {
         }
         sleep(SLOW_POLL / 2).await;
     }
-    if let Some(restoring) = state(shared).restoring.clone() {
+    if let Some(restoring) = shared.state().restoring.clone() {
         let _best_effort = shared.consensus().propose(Command::EndRestore { number: restoring.number }, PROPOSE_TIMEOUT).await;
     }
     Err(format!("the data swap timed out: {reason}"))

@@ -34,7 +34,7 @@ const WRITE_ATTEMPTS: u32 = 10;
 
 /// Checks the preconditions that an upgrade has in addition to those of a restore.
 pub(crate) fn validate(shared: &Shared, cluster: &ClusterView, target: &RestoreAction) -> Result<(), ActError> {
-    let state = restore::state(shared);
+    let state = shared.state();
     let is_upgrade = match target {
         RestoreAction::Upgrade(UpgradeStep::End) => {
             return Err(ActError::Invalid("a running upgrade finishes automatically".to_owned()));
@@ -116,7 +116,7 @@ pub(crate) async fn finish(shared: &Shared, state: &watch::Receiver<Arc<ClusterS
 /// # Errors
 /// The upgrade has already ended, or Raft cannot commit.
 pub(crate) async fn cancel(shared: &Shared) -> Result<Value, ActError> {
-    let number = restore::state(shared).restoring.as_ref().map_or(0, |restoring| restoring.number);
+    let number = shared.state().restoring.as_ref().map_or(0, |restoring| restoring.number);
     match shared.consensus().propose(Command::EndRestore { number }, TIMEOUT).await {
         Ok(Applied::Changed) => Ok(json!({ "message": "the upgrade is cancelled: the cluster's data are unchanged" })),
         Ok(_) => Err(ActError::Conflict("the upgrade has just ended: GET /restore shows the result".to_owned())),

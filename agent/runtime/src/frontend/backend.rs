@@ -115,7 +115,7 @@ impl AgentBackend {
     /// The leader's view. Most of it is the history, which this member has itself unless it is behind.
     async fn leader_view(&self, leader: MemberId) -> Option<ClusterView> {
         let with_history = |view: ClusterView| {
-            let state = Arc::clone(&self.shared.consensus().state().borrow().state);
+            let state = self.shared.state();
             Some(ClusterView { history: state.history_with_tail(view.history)?, ..view })
         };
         self.shared.leader_view(leader, RPC_TIMEOUT, with_history).await
@@ -152,7 +152,7 @@ impl Backend for AgentBackend {
 
     fn cluster(&self) -> ClusterView {
         self.shared.watched_ms.store(clock::wall_ms(), Ordering::Relaxed);
-        let state = Arc::clone(&self.shared.consensus().state().borrow().state);
+        let state = self.shared.state();
         ClusterView { history: state.history.iter().cloned().collect(), ..self.snapshot().1.clone() }
     }
 

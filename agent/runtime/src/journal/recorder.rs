@@ -122,7 +122,7 @@ impl Recorder {
             shared.scraped_ms.store(now_ms, Ordering::Relaxed);
         }
         let snapshot = Arc::clone(&shared.snapshot.read().unwrap_or_else(PoisonError::into_inner));
-        let state = Arc::clone(&shared.consensus().state().borrow().state);
+        let state = shared.state();
         let schedule = self.schedule.as_ref().filter(|_| !state.is_standby());
         // The event loop takes this lock, so it is released before any file is read.
         let writable = !lock(&self.journal.uptime).is_overdue();

@@ -290,7 +290,7 @@ pub(crate) fn maintain(config: &Arc<Config>, membership: &Membership, shared: &A
 }
 
 pub(crate) fn peer_addresses(shared: &Shared) -> Vec<String> {
-    let state = Arc::clone(&shared.consensus().state().borrow().state);
+    let state = shared.state();
     let others = state.members.iter().filter(|(id, _)| **id != shared.me);
     others.map(|(_, info)| info.peer_address.clone()).filter(|address| !address.is_empty()).collect()
 }

@@ -45,7 +45,7 @@ pub(crate) struct LostMembers {
 impl LostMembers {
     /// Fails unless `named` lists exactly all other members, and none of them is reachable.
     pub(crate) async fn validate(shared: &Shared, named: &BTreeSet<MemberId>) -> Result<Self, String> {
-        let state = Arc::clone(&shared.consensus().state().borrow().state);
+        let state = shared.state();
         let lost = Self { addresses: quorum_loss::lost_members(&state, shared.me, named)?, highest: state.highest_id() };
         lost.check_unreachable().await.map(|()| lost)
     }

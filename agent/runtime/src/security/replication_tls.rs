@@ -212,7 +212,7 @@ impl Shared {
     pub(crate) fn server_tls(&self) -> BTreeMap<String, ServerTls> {
         let mut known = self.db_tls.others.read().unwrap_or_else(PoisonError::into_inner).clone();
         known.extend(self.db_tls.view().filter(|own| own.known).map(|own| (self.me, *own)));
-        let state = Arc::clone(&self.consensus().state().borrow().state);
+        let state = self.state();
         let databases = state.databases().map(|(id, info)| (id, info.database_address.clone()));
         databases.filter_map(|(id, address)| Some((address, known.remove(&id)?))).collect()
     }

@@ -41,7 +41,7 @@ pub(crate) struct Preflight {
 impl Preflight {
     /// What would stall a switchover to `to`, or to the best candidate. The coordinator decides whether one is allowed at all.
     pub(crate) async fn blocker(&self, to: Option<MemberId>) -> Option<String> {
-        let state = Arc::clone(&self.shared.consensus().state().borrow().state);
+        let state = self.shared.state();
         let replicas = preflight::replicas(&state, to);
         let primary = state.primary.as_ref().filter(|primary| primary.phase == Phase::Serving && !replicas.is_empty())?.member;
         let position = match self.check_member(primary, Check::Primary).await? {
@@ -78,7 +78,7 @@ impl Preflight {
         if let Some(obstacle) = self.query_leader(leader, to).await? {
             return Ok(Some(obstacle));
         }
-        let state = Arc::clone(&self.shared.consensus().state().borrow().state);
+        let state = self.shared.state();
         let targets: Vec<MemberId> = preflight::targets(&state, to).collect();
         let problems = join_all(targets.iter().map(|id| reachability::problem(&self.shared, *id))).await;
         // One reachable target is enough.

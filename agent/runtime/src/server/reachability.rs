@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use regent_core::message::{PeerReply, PeerRequest};
-use regent_core::{ClusterState, MemberId, Reason, preflight};
+use regent_core::{MemberId, Reason, preflight};
 use regent_node::external::split_address;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -30,7 +30,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
     loop {
         tick::sleep(if failed_before { RETRY_DELAY } else { PERIOD }).await;
         // A server that shuts down closes its port first.
-        let is_up = || shared.server_up.load(Relaxed) && !state(&shared).stopped;
+        let is_up = || shared.server_up.load(Relaxed) && !shared.state().stopped;
         let problem = if is_up() { problem(&shared, shared.me).await.filter(|_| is_up()) } else { None };
         // One failure may be a restart of the server.
         let is_confirmed = std::mem::replace(&mut failed_before, problem.is_some());
@@ -43,7 +43,7 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
 
 /// Has the other members probe the server of `member` now.
 pub(crate) async fn problem(shared: &Shared, member: MemberId) -> Option<String> {
-    let state = state(shared);
+    let state = shared.state();
     let results =
         join_all(preflight::observers(&state, member).into_iter().map(|observer| probe_from(shared, observer, member))).await;
     // If only some replicas cannot reach the primary, the fault is theirs.
@@ -66,7 +66,7 @@ pub(crate) async fn probe_from(shared: &Shared, observer: MemberId, member: Memb
 
 /// Why this member cannot connect to the server of `member`.
 pub(crate) async fn probe(shared: &Shared, member: MemberId) -> Option<String> {
-    let state = state(shared);
+    let state = shared.state();
     let advertised = &state.members.get(&member)?.database_address;
     let (host, port) = split_address(advertised).ok()?;
     let (host, _) = host_for_replication(shared, member, host).await;
@@ -77,8 +77,4 @@ pub(crate) async fn probe(shared: &Shared, member: MemberId) -> Option<String> {
         .ok()?
         .err()?;
     Some(Reason::AddressUnreachable.tag(format!("{} cannot connect to its server at {advertised}: {error}", shared.me)))
-}
-
-fn state(shared: &Shared) -> Arc<ClusterState> {
-    Arc::clone(&shared.consensus().state().borrow().state)
 }

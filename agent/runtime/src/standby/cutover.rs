@@ -54,7 +54,7 @@ impl Standby {
         if *in_doubt == self.with_term(epoch) {
             return None;
         }
-        let state = Arc::clone(&self.shared.consensus().state().borrow().state);
+        let state = self.shared.state();
         // If this attempt failed, its fence could not be distinguished from this cluster's own pending hand-over.
         if standby::unconfirmed_hand_over(&state).is_some() {
             let reason =
@@ -96,7 +96,7 @@ impl Standby {
 
     /// Lets routers queue new clients while the primary is fenced, so that they are not refused.
     async fn announce(&self, epoch: Epoch, writable: bool) {
-        let state = Arc::clone(&self.shared.consensus().state().borrow().state);
+        let state = self.shared.state();
         let announce = self.announcement(&state, epoch, writable);
         for peer in state.members.keys().copied().filter(|peer| *peer != self.shared.me) {
             let (shared, request) = (Arc::clone(&self.shared), PeerRequest::Announce(announce.clone()));

@@ -1,6 +1,5 @@
 //! API actions that change the primary: switchover, cutover to another cluster, its rollback, and forced failover.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use regent_api::{ActError, Backend as _};
@@ -45,7 +44,7 @@ impl AgentBackend {
 
     /// The current epoch. Fails unless `cutover` is set exactly on a standby cluster, so that a cutover is always explicit.
     fn epoch_for(&self, cutover: bool) -> Result<Epoch, ActError> {
-        let state = Arc::clone(&self.shared.consensus().state().borrow().state);
+        let state = self.shared.state();
         match (state.is_standby(), cutover) {
             (true, false) => Err(ActError::Conflict(STANDBY_REFUSAL.to_owned())),
             (false, true) => Err(ActError::Conflict(Reason::NotAStandby.tag(NOT_A_STANDBY))),
@@ -67,7 +66,7 @@ impl AgentBackend {
         }
         // The epoch may have changed during the checks.
         let epoch = self.epoch_for(cutover)?;
-        let state = Arc::clone(&self.shared.consensus().state().borrow().state);
+        let state = self.shared.state();
         let name = |id: MemberId| state.members.get(&id).map_or_else(|| id.to_string(), |member| member.name.clone());
         let target = to.map_or_else(|| "the best candidate".to_owned(), name);
         if dry_run {
@@ -88,7 +87,7 @@ impl AgentBackend {
     /// Transfers write authority to a standby cluster. Repeating it starts a new epoch, which voids all messages of the previous
     /// one.
     pub(super) async fn demote_site(&self, successor: String, dry_run: bool) -> Result<Value, ActError> {
-        let state = Arc::clone(&self.shared.consensus().state().borrow().state);
+        let state = self.shared.state();
         let command = standby::hand_over(&state, successor, clock::wall_ms())
             .ok_or_else(|| ActError::Conflict("this cluster is itself a standby and accepts no writes".to_owned()))?;
         if state.is_standby() {
@@ -120,7 +119,7 @@ impl AgentBackend {
 
     /// Rolls back the site demotion of `epoch`. The other cluster must never have served.
     pub(super) async fn undo_demotion(&self, epoch: Epoch) -> Result<Value, ActError> {
-        let state = Arc::clone(&self.shared.consensus().state().borrow().state);
+        let state = self.shared.state();
         let command = standby::undo_hand_over(&state, epoch);
         self.propose(command.ok_or_else(|| ActError::Conflict("this cluster has not handed over to another cluster".to_owned()))?)
             .await

@@ -121,7 +121,7 @@ impl Migration {
 
     /// Loads the migration record and claims it for this primary.
     pub(super) async fn claim_record(&self, shared: &Shared) -> Result<(LogicalMigration, Option<MigrationRecord>), EngineError> {
-        let state = Arc::clone(&shared.consensus().state().borrow().state);
+        let state = shared.state();
         let unsupported = || EngineError::new("migrate", Fault::Refused, "logical replication is supported only for PostgreSQL");
         let logical = self.engine.logical(&self.source, &PrimaryStamp::of(&state).cluster_id).ok_or_else(unsupported)?;
         let Some(stored) = logical.state().await? else { return Ok((logical, None)) };
