@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::backend::{ActError, Action, Backend};
+use crate::handler::MEMBERS_PREFIX;
 use crate::patroni::find_member;
 use crate::query::{Query, flag};
 
@@ -80,7 +81,23 @@ pub(crate) fn action(path: &str, body: Value, backend: &dyn Backend, query: &Que
     }))
 }
 
-/// Rejects a dry run of an action that has none, so that it is not executed for real.
+/// Rejects a `dry_run` that `path` would ignore, so that the change is not executed for real.
+pub(crate) fn check_dry_run(path: &str, query: &Query, body: &[u8]) -> Result<(), ActError> {
+    let in_query = flag(query, "dry_run");
+    if !in_query && query.get("dry_run").is_some_and(|value| !matches!(value.as_str(), "false" | "0" | "no")) {
+        return Err(ActError::Invalid("dry_run must be true or false: nothing was done".to_owned()));
+    }
+    let body: Value = serde_json::from_slice(body).unwrap_or_default();
+    let in_body = !matches!(body["dry_run"], Value::Null | Value::Bool(false));
+    let is_query_only = path == "/config" || path.starts_with(MEMBERS_PREFIX);
+    match path {
+        "/switchover" | "/failover" | "/hand-over" | "/restore" | "/recover" | "/stop" | "/start" => Ok(()),
+        _ if is_query_only && in_body => Err(ActError::Invalid("use ?dry_run instead of the body: nothing was done".to_owned())),
+        _ if !is_query_only && (in_query || in_body) => Err(no_dry_run(path)),
+        _ => Ok(()),
+    }
+}
+
 pub(crate) fn no_dry_run(path: &str) -> ActError {
     ActError::Invalid(format!("there is no dry run of {path}: nothing was done"))
 }

@@ -25,7 +25,7 @@ use crate::query::{self, Query};
 use crate::{actions, config};
 
 /// Followed by a member's name or id.
-const MEMBERS_PREFIX: &str = "/members/";
+pub(crate) const MEMBERS_PREFIX: &str = "/members/";
 
 /// State shared by all requests.
 pub(crate) struct Handler {
@@ -119,22 +119,6 @@ impl Handler {
                 Ok(action) => self.run(action).await,
                 Err(error) => act_error(&error),
             };
-        }
-        if dry_run
-            && matches!(
-                path,
-                "/log-level"
-                    | "/take-back"
-                    | "/pause"
-                    | "/resume"
-                    | "/reinitialize"
-                    | "/verify"
-                    | "/backups"
-                    | "/passwords"
-                    | "/cut"
-            )
-        {
-            return act_error(&actions::no_dry_run(path));
         }
         if path == "/log-level" {
             return self.log_level(body);

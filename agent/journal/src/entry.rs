@@ -174,11 +174,12 @@ impl Event {
 }
 
 impl Request {
-    /// Other paths ignore `dry_run` in the body.
+    /// Older agents ignore `dry_run` in the body of other paths.
     fn is_dry_run(&self) -> bool {
         let (request, flags) = self.action.split_once('?').unwrap_or((&self.action, ""));
-        let reads_body =
-            ["/switchover", "/failover", "/hand-over", "/restore", "/recover"].iter().any(|path| request.ends_with(path));
+        let reads_body = ["/switchover", "/failover", "/hand-over", "/restore", "/recover", "/stop", "/start"]
+            .iter()
+            .any(|path| request.ends_with(path));
         let body = serde_json::from_str::<serde_json::Value>(&self.parameters).unwrap_or_default();
         flags.contains("dry_run") || (reads_body && body["dry_run"] == true)
     }

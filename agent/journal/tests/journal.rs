@@ -295,3 +295,12 @@ fn the_oldest_segment_is_deleted() {
     store.flush().unwrap();
     assert_eq!((dir.path().read_dir().unwrap().count(), dir.path().join("1.jsonl").exists()), (128, false));
 }
+
+#[test]
+fn a_dry_run_of_stop_or_start_is_summarized_as_one() {
+    for action in ["POST /stop", "POST /start"] {
+        let parameters = r#"{"dry_run":true}"#.to_owned();
+        let request = Request { action: action.to_owned(), parameters, status: Some(200), ..Request::default() };
+        assert!(Event::Request(request).summary().ends_with("dry run, nothing changed"));
+    }
+}

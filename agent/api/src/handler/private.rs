@@ -45,7 +45,8 @@ impl Handler {
                     // If the caller hangs up or the agent dies, this entry is all that remains.
                     self.record(record.clone());
                     match path {
-                        "/notifications/test" => result_reply(self.test_notifications(&record, path, query).await),
+                        _ if let Err(error) = actions::check_dry_run(path, query, &body) => result_reply(Err(error)),
+                        "/notifications/test" => result_reply(self.test_notifications(&record).await),
                         _ => self.change(&head.method, path, &body, query).await,
                     }
                 }
@@ -62,10 +63,7 @@ impl Handler {
         }
     }
 
-    async fn test_notifications(&self, record: &Request, path: &str, query: &Query) -> Result<Value, ActError> {
-        if flag(query, "dry_run") {
-            return Err(actions::no_dry_run(path));
-        }
+    async fn test_notifications(&self, record: &Request) -> Result<Value, ActError> {
         self.diagnostics()?.test_notifications(record.actor.as_deref().unwrap_or_default()).await
     }
 

@@ -261,6 +261,10 @@ async fn actions_reach_the_backend_and_errors_map_to_status_codes() {
         let reply = post(&format!("{path}?dry_run"), "").await;
         assert!(reply.status == 422 && reply.json()["error"].to_string().contains("no dry run"), "{reply:?}");
     }
+    assert_eq!(post("/switchover?dry_run=True", "").await.status, 422);
+    for (method, path) in [("POST", "/pause"), ("POST", "/backups"), ("DELETE", "/members/db-3")] {
+        assert_eq!(send(api.address(), method, path, &[BEARER], r#"{"dry_run":true}"#).await.status, 422, "{path}");
+    }
     assert_eq!(fake.with(|state| state.actions.len()), expected.len(), "a question is no order");
     for (path, body, status) in [
         ("/switchover", r#"{"to":"db-9"}"#, 422),
