@@ -55,8 +55,13 @@ fn join_hint(view: &ClusterView) -> String {
     )
 }
 
-/// Finds a member by name or ID.
+/// Finds a member by name or ID. A name that a lost member shares with its replacement means the replacement.
 pub(crate) fn find<'a>(view: &'a ClusterView, text: &str) -> Result<&'a MemberView, Failure> {
+    view.named(text).map_or_else(|| find_oldest(view, text), Ok)
+}
+
+/// For a removal, which must not hit the replacement.
+fn find_oldest<'a>(view: &'a ClusterView, text: &str) -> Result<&'a MemberView, Failure> {
     let named = view.members.iter().find(|member| member.name == text || member.id.to_string() == text);
     let by_number = || text.parse().ok().and_then(|id| view.members.iter().find(|member| member.id == MemberId(id)));
     named.or_else(by_number).ok_or_else(|| {
@@ -76,7 +81,7 @@ struct Removal<'a> {
 impl Removal<'_> {
     async fn run(&self, client: &Client, output: Output) -> Result<(), Failure> {
         let view = client.cluster().await?;
-        let member = find(&view, self.member)?;
+        let member = find_oldest(&view, self.member)?;
         let (id, name) = (member.id, member.name.clone());
         let path = format!("/members/{}?force={}&dry_run={}", id.0, self.force, self.dry_run);
         if self.dry_run {
@@ -103,5 +108,18 @@ impl Removal<'_> {
             sleep(POLL_INTERVAL).await;
         }
         Err(Failure::Unknown(format!("{name} ({id}) was not removed within {:?}: {status}: see 'regentctl list'", self.wait)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shared_name_means_the_replacement_except_in_a_removal() {
+        let member = |id| MemberView { id: MemberId(id), name: "shop-0".to_owned(), ..MemberView::default() };
+        let view = ClusterView { members: vec![member(1), member(4)], ..ClusterView::default() };
+        let found = [find(&view, "shop-0"), find(&view, "m1"), find_oldest(&view, "shop-0")];
+        assert_eq!(found.map(|member| member.unwrap().id.0), [4, 1, 1]);
     }
 }
