@@ -10,6 +10,7 @@ use std::time::Duration;
 use hyper::body::{Body, Bytes};
 use hyper::{Method, Request, StatusCode};
 pub(crate) use proxy::ProxyHandler;
+use regent_core::member_names::MemberNames;
 use regent_core::replies::ErrorReply;
 use regent_core::{EngineKind, Reason};
 use serde_json::{Value, json};
@@ -132,7 +133,7 @@ impl Handler {
         }
         match actions::action(path, body, self.backend.as_ref(), query) {
             Ok(Some(action @ Action::Switchover { dry_run: true, .. })) if query::flag(query, "proxies") => {
-                result_reply(self.dry_run_with_proxies(action).await)
+                named_reply(&self.names(), self.dry_run_with_proxies(action).await)
             }
             Ok(Some(action)) => self.run(action).await,
             Ok(None) => error_reply(StatusCode::NOT_FOUND, "no such action"),
@@ -159,7 +160,7 @@ impl Handler {
         match self.backend.check_settings(&settings).await {
             Ok(()) if dry_run => json_reply(StatusCode::OK, &json!({ "dry_run": true, "settings": config::to_json(&settings) })),
             Ok(()) => self.run(Action::SetSettings(settings)).await,
-            Err(error) => act_error(&error),
+            Err(error) => named_reply(&self.names(), Err(error)),
         }
     }
 
@@ -171,7 +172,33 @@ impl Handler {
     }
 
     async fn run(&self, action: Action) -> Reply {
-        result_reply(self.backend.act(action).await)
+        // The names are read first, because the action may remove a member.
+        named_reply(&self.names(), self.backend.act(action).await)
+    }
+
+    fn names(&self) -> MemberNames {
+        MemberNames::from(&self.backend.glance())
+    }
+}
+
+fn named_reply(names: &MemberNames, mut result: Result<Value, ActError>) -> Reply {
+    use ActError::{Conflict, Invalid, NotReady, Unavailable, Unknown};
+    match &mut result {
+        Ok(reply) => {
+            let fields = reply.as_object_mut().into_iter().flatten();
+            let messages = fields.filter(|(key, _)| matches!(key.as_str(), "result" | "message" | "status" | "failed"));
+            messages.for_each(|(_, value)| apply_names(names, value));
+        }
+        Err(Conflict(text) | NotReady(text) | Invalid(text) | Unavailable(text) | Unknown(text)) => names.apply_to([text]),
+    }
+    result_reply(result)
+}
+
+fn apply_names(names: &MemberNames, value: &mut Value) {
+    match value {
+        Value::String(text) => names.apply_to([text]),
+        Value::Array(items) => items.iter_mut().for_each(|item| apply_names(names, item)),
+        _ => {}
     }
 }
 

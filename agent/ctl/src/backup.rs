@@ -28,15 +28,16 @@ pub(crate) async fn run(client: &Client, command: &BackupCommand, output: Output
             let status = fetch_status(client, &view).await?;
             let dumps = if status.dumps.is_empty() { String::new() } else { tables::backups(&status.dumps, true) };
             let tables = tables::backups(&status.bases, false) + &dumps;
-            crate::print(
+            crate::print_status(
                 output,
+                "/backups",
                 &json!({ "bases": status.bases, "dumps": status.dumps, "window": status.window, "restorable_ms": status.restorable_ms }),
                 || format!("{tables}{}\n{}", format_window(&status), headline(&status, Timestamp::now())),
             )
         }
         BackupCommand::Status => {
             let status = fetch_status(client, &view).await?;
-            crate::print(output, &status, || headline(&status, Timestamp::now()))?;
+            crate::print_status(output, "/backups", &status, || headline(&status, Timestamp::now()))?;
             let is_healthy = problem(&status, Timestamp::now()).is_none() && status.restorable_ms.is_some();
             is_healthy.then_some(()).ok_or_else(|| Failure::Refused("the backups need attention: see above".to_owned()))
         }

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use regent_certs::{CertsError, parse_cas};
+use regent_core::status_keys::with_standard_keys;
 use regent_core::view::{ClusterView, MemberView};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -30,8 +31,11 @@ pub(crate) async fn run(client: &Client, command: Option<&CertsCommand>, output:
     match command {
         None | Some(CertsCommand::List) => {
             let view = client.cluster().await?;
-            let certificates: serde_json::Map<_, _> =
-                view.members.iter().map(|member| (member.name.clone(), json!(member.certificate))).collect();
+            let mut certificates = serde_json::Map::new();
+            for member in &view.members {
+                let text = with_standard_keys("certificate", &json!(member.certificate).to_string());
+                certificates.insert(member.name.clone(), serde_json::from_str(&text).unwrap_or_default());
+            }
             crate::print(output, &certificates, || tables::certificates(&view))
         }
         Some(CertsCommand::DatabaseCa) => crate::database_ca::print(client, output).await,

@@ -204,7 +204,7 @@ async fn promote(
     let (view, entry) = wait_for_promotion(client, action, &before, args.wait).await?;
     let mismatch = unexpected_outcome(action, args, (&before, &view), &entry);
     if mismatch.is_none() || output == Output::Json {
-        crate::print(output, &entry, || summary(action, &view, &entry))?;
+        crate::print_status(output, "/history", &entry, || summary(action, &view, &entry))?;
     }
     mismatch.map_or(Ok(()), |message| Err(Failure::Refused(message)))
 }

@@ -24,7 +24,9 @@ pub(crate) async fn run(client: &Client, must_serve: bool, output: Output) -> Re
     }
     let serving = Serving::of(&view);
     let backups = if output == Output::Table { backup::summary_line(client).await } else { None };
-    crate::print(output, &Listing { view: &view, serving: &serving }, || tables::cluster(&view) + &backups.unwrap_or_default())?;
+    crate::print_status(output, "/cluster", &Listing { view: &view, serving: &serving }, || {
+        tables::cluster(&view) + &backups.unwrap_or_default()
+    })?;
     if must_serve && !serving.ok {
         return Err(Failure::Refused(tables::not_serving(&serving)));
     }

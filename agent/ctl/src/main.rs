@@ -133,7 +133,7 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
         Command::List { serving } => list::run(&client, serving, output).await,
         Command::History => {
             let view = client.cluster().await?;
-            print(output, &view.history, || tables::history(&view))
+            print_status(output, "/history", &view.history, || tables::history(&view))
         }
         Command::Doctor(args) => doctor::run(&client, &args, output).await,
         Command::Watch { interval } => watch::watch(&client, interval, output).await,
@@ -170,10 +170,20 @@ async fn run(args: Args, client: Client) -> Result<(), Failure> {
 
 /// Prints `value` as JSON, or the text that `table` returns. A closed pipe (`| head`) is not an error.
 fn print(output: Output, value: &impl serde::Serialize, table: impl FnOnce() -> String) -> Result<(), Failure> {
+    print_status(output, "", value, table)
+}
+
+/// Like [`print()`], for a value that the API serves under the path or key `root`.
+fn print_status(
+    output: Output,
+    root: &str,
+    value: &impl serde::Serialize,
+    table: impl FnOnce() -> String,
+) -> Result<(), Failure> {
     let text = match output {
         Output::Table => table(),
         Output::Json => serde_json::to_string_pretty(value)
-            .map(|text| terminal::json(&text))
+            .map(|text| terminal::json(&regent_core::status_keys::with_standard_keys(root, &text)))
             .map_err(|error| Failure::Usage(format!("cannot encode the output: {error}")))?,
     };
     let _ = writeln!(std::io::stdout(), "{}", text.trim_end());

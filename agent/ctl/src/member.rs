@@ -20,7 +20,7 @@ pub(crate) async fn run(client: &Client, command: &MemberCommand, output: Output
     match command {
         MemberCommand::List => {
             let view = client.cluster().await?;
-            crate::print(output, &view.members, || tables::members(&view))
+            crate::print_status(output, "members", &view.members, || tables::members(&view))
         }
         MemberCommand::AddHint => {
             let view = client.cluster().await?;

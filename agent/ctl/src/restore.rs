@@ -37,7 +37,7 @@ pub(crate) async fn run(client: &Client, args: &Restore, output: Output) -> Resu
     let agent = client.for_members(&[&runner.api_address]);
     let Some(to) = to else {
         let status: RestoreStatus = agent.get("/restore").await?;
-        return crate::print(output, &status, || format_status(&status));
+        return crate::print_status(output, "/restore", &status, || format_status(&status));
     };
     let is_done_or_undo = matches!(to, RestoreAction::Done | RestoreAction::Undo);
     let request = |dry_run| {
@@ -99,7 +99,7 @@ pub(crate) async fn follow(agent: &Client, output: Output) -> Result<RestoreStat
                 }
                 if status.over {
                     if output == Output::Json {
-                        crate::print(output, &status, String::new)?;
+                        crate::print_status(output, "/restore", &status, String::new)?;
                     }
                     return if status.error.is_empty() { Ok(status) } else { Err(Failure::Refused(status.error)) };
                 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use regent_core::serving::Serving;
 use regent_core::state::Phase;
+use regent_core::status_keys::with_standard_keys;
 use regent_core::view::ClusterView;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use tokio::sync::mpsc;
@@ -80,7 +81,9 @@ fn print_if_changed(status: &Result<ClusterView, Failure>, last: &mut String, ou
     }
     let mut out = std::io::stdout().lock();
     match (output, status) {
-        (Output::Json, Ok(view)) => writeln!(out, "{}", terminal::json(&serde_json::json!(view).to_string()))?,
+        (Output::Json, Ok(view)) => {
+            writeln!(out, "{}", terminal::json(&with_standard_keys("/cluster", &serde_json::json!(view).to_string())))?
+        }
         (Output::Json, Err(_)) => writeln!(out, "{}", serde_json::json!({ "error": text }))?,
         (Output::Table, _) => writeln!(out, "{} {text}", jiff::Timestamp::now())?,
     }

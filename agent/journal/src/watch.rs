@@ -4,6 +4,7 @@ mod conditions;
 
 use jiff::Timestamp;
 use regent_core::backup::{BackupStatus, BaseStatus, RestoreStatus};
+use regent_core::member_names::MemberNames;
 use regent_core::state::{HistoryEntry, Outcome, Phase, PromotionReason, SyncMode};
 use regent_core::view::{ClusterView, MemberView};
 use regent_core::{Epoch, MemberId};
@@ -148,7 +149,7 @@ impl Watch {
                 && outcome == Outcome::Served
                 && !entry.is_planned_start()
                 && reason != PromotionReason::Bootstrap;
-            let why = with_names(&why, &status.cluster.members);
+            let why = MemberNames::from(status.cluster).apply(&why);
             let (primary, former) = (name(member), former.map(name));
             events.push((
                 at_ms,
@@ -199,14 +200,4 @@ impl Watch {
 fn taken_ms(base: &BaseStatus) -> u64 {
     let named = base.id.split_once('-').and_then(|(time, _)| time.parse::<Timestamp>().ok()?.as_millisecond().try_into().ok());
     named.unwrap_or(base.at_ms)
-}
-
-/// Replaces member IDs such as `m1` by names. On Kubernetes, `m1` is the pod `shop-0`.
-fn with_names(text: &str, members: &[MemberView]) -> String {
-    let name = |word: &str| {
-        let id = word.trim_end_matches([',', ':', ';']);
-        let member = members.iter().find(|member| member.id.to_string() == id)?;
-        members.iter().all(|member| member.name != id).then(|| word.replace(id, &member.name))
-    };
-    text.split(' ').map(|word| name(word).unwrap_or_else(|| word.to_owned())).collect::<Vec<_>>().join(" ")
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use regent_consensus::{CallError, Consensus};
 use regent_core::lineage::Lineage;
 use regent_core::member::StartupAid;
+use regent_core::member_names::MemberNames;
 use regent_core::message::{PeerReply, PeerRequest};
 use regent_core::view::{ClusterView, MemberView, VolumeView};
 use regent_core::{ClusterState, MemberId};
@@ -123,6 +124,10 @@ impl Shared {
 
     pub(crate) fn state(&self) -> Arc<ClusterState> {
         Arc::clone(&self.consensus().state().borrow().state)
+    }
+
+    pub(crate) fn with_names(&self, text: &str) -> String {
+        MemberNames::from(&*self.state()).apply(text)
     }
 
     pub(crate) fn host(&self) -> &dyn Host {

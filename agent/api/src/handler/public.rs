@@ -7,6 +7,8 @@ use hyper::header::HeaderValue;
 use hyper::{HeaderMap, StatusCode};
 use prometheus::TextEncoder;
 use regent_access::Role;
+use regent_core::member_names::MemberNames;
+use regent_core::status_keys::with_standard_keys;
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -55,13 +57,19 @@ impl Handler {
 
     async fn read(&self, path: &str, audience: Audience) -> Reply {
         let backend = &self.backend;
-        let cluster = match path {
+        let mut cluster = match path {
             "/cluster" => backend.told_cluster().await,
             "/history" | "/patroni" => backend.cluster(),
             _ => backend.glance(),
         };
+        let names = MemberNames::from(&cluster);
+        names.apply_to_cluster(&mut cluster);
         match path {
-            "/patroni" => json(audience, path, &patroni::member(&backend.member(), &cluster, &backend.server())),
+            "/patroni" => {
+                let mut member = backend.member();
+                names.apply_to_member(&mut member);
+                json(audience, path, &patroni::member(&member, &cluster, &backend.server()))
+            }
             "/cluster" => json(audience, path, &patroni::cluster_with_history(cluster)),
             "/history" => json(audience, path, &cluster.history),
             "/site" => json(audience, path, &backend.site()),
@@ -71,7 +79,10 @@ impl Handler {
                 None => error_reply(StatusCode::NOT_FOUND, NO_BACKUPS),
             },
             "/restore" => match backend.restore().await {
-                Ok(Some(status)) => json(audience, path, &status),
+                Ok(Some(mut status)) => {
+                    names.apply_to([&mut status.doing, &mut status.said, &mut status.error]);
+                    json(audience, path, &status)
+                }
                 Ok(None) => error_reply(StatusCode::NOT_FOUND, "no restore was requested on this member"),
                 Err(error) => error_reply(super::act_error(&error).status(), &audience.message(&error.to_string())),
             },
@@ -86,7 +97,9 @@ impl Handler {
 }
 
 fn json(audience: Audience, path: &str, value: &impl Serialize) -> Reply {
-    encoded(audience, "application/json", audience.json(path, value))
+    // The filter runs first, so a standard key shows exactly what its released key shows.
+    let body = audience.json(path, value).map(|body| with_standard_keys(path, &String::from_utf8_lossy(&body)));
+    encoded(audience, "application/json", body)
 }
 
 fn encoded(audience: Audience, media: &'static str, body: Result<impl Into<Bytes>, impl ToString>) -> Reply {

@@ -340,3 +340,19 @@ async fn idle_connection_is_evicted_and_shutdown_closes_the_port() {
     api.shutdown().await;
     assert!(TcpStream::connect(address).await.is_err());
 }
+
+#[tokio::test]
+async fn messages_name_members_and_are_withheld_under_both_keys() {
+    let fake = FakeAgent::new();
+    fake.with(|state| state.cluster.members[1].why_not = "cannot reach m1".to_owned());
+    let (options, _file) = with_token();
+    let api = start(&fake, options);
+    for (headers, expected) in [(&[BEARER][..], "cannot reach db-1"), (&[][..], "details withheld")] {
+        let view = send(api.address(), "GET", "/cluster", headers, "").await.json();
+        assert_eq!(view["members"][1]["why_not"], expected);
+        assert_eq!(view["members"][1]["problem"], expected);
+        assert_eq!(view["sync"]["min_promotion_position"], "3:0/5000000");
+    }
+    let plan = send(api.address(), "DELETE", "/members/3?dry_run", &[BEARER], "").await.json();
+    assert_eq!(plan["message"], "db-3 would be removed");
+}

@@ -231,7 +231,7 @@ fn rolled_back_switchover_fails() {
     fixture.fake.with(|world| world.roll_back = true);
     let output = fixture.run(&["switchover", "--to", "db-2", "--yes"]);
     assert_eq!(output.status.code(), Some(1), "{}", out(&output));
-    assert!(err(&output).contains("rolled back: db-1 is primary again; m2: did not reach the end"), "{}", err(&output));
+    assert!(err(&output).contains("rolled back: db-1 is primary again; db-2: did not reach the end"), "{}", err(&output));
 }
 
 #[test]
@@ -259,9 +259,9 @@ fn aborted_switchover_reports_its_reason_also_in_history() {
     fixture.fake.with(|world| world.abort = true);
     let output = fixture.run(&["switchover", "--to", "db-2", "--yes"]);
     assert_eq!(output.status.code(), Some(1), "{}", out(&output));
-    assert!(err(&output).contains("aborted: m1 refused: a long transaction"), "{}", err(&output));
+    assert!(err(&output).contains("aborted: db-1 refused: a long transaction"), "{}", err(&output));
     let history = out(&fixture.run(&["history"]));
-    assert!(history.contains("given_up") && history.contains("m1 refused: a long transaction"), "{history}");
+    assert!(history.contains("given_up") && history.contains("db-1 refused: a long transaction"), "{history}");
 }
 
 #[test]

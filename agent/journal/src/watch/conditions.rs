@@ -1,5 +1,6 @@
 //! The alert conditions. The Raft leader reports those of the cluster, and each member reports its own.
 
+use regent_core::member_names::MemberNames;
 use regent_core::state::{Outcome, SyncMode};
 
 use super::Status;
@@ -70,7 +71,7 @@ fn unhealthy_replicas(status: Status<'_>) -> Option<String> {
         status.cluster.members.iter().filter(|member| Some(member.id) != status.cluster.primary && member.standing.is_empty());
     let problems = replicas.filter_map(|member| match member.why_not.as_str() {
         "" => member.age_ms.is_none().then(|| format!("{}: no report", member.name)),
-        reason => Some(format!("{}: {reason}", member.name)),
+        reason => Some(format!("{}: {}", member.name, MemberNames::from(status.cluster).apply(reason))),
     });
     Some(problems.collect::<Vec<_>>().join("; ")).filter(|problems| !problems.is_empty())
 }

@@ -120,7 +120,7 @@ impl Runtime {
     }
 
     fn kill(&mut self, reason: String) {
-        tracing::warn!(reason, "Killing the server");
+        tracing::warn!(reason = self.shared.with_names(&reason), "Killing the server");
         let shared = Arc::clone(&self.shared);
         let metrics = Arc::clone(&self.metrics);
         spawn(async move {
@@ -195,7 +195,7 @@ impl Runtime {
     fn propose(&mut self, id: u64, proposal: Command) {
         let shared = Arc::clone(&self.shared);
         spawn(async move {
-            let text = proposal.to_string();
+            let text = shared.with_names(&proposal.to_string());
             let applied = log_outcome(&text, shared.consensus().propose(proposal, PROPOSE_TIMEOUT).await);
             shared.send(Event::Member(Box::new(member::Input::Proposed { id, applied }))).await;
         });

@@ -232,7 +232,7 @@ async fn reconcile(shared: &Shared, state: &ClusterState, missing: &mut Inactive
     let mut slot = shared.membership.write().unwrap_or_else(std::sync::PoisonError::into_inner);
     if *slot != status {
         if !status.is_empty() {
-            tracing::info!(why = status, "The Raft membership differs from the desired membership");
+            tracing::info!(why = shared.with_names(&status), "The Raft membership differs from the desired membership");
         }
         *slot = status;
     }

@@ -55,7 +55,8 @@ impl Standby {
                     }
                     if !is_serving {
                         report.server = ServerStatus::Unhealthy;
-                        report.trouble = format!("the other site has no writable primary: {}", view.status);
+                        // Quoted, so that its member IDs do not get the names of this cluster.
+                        report.trouble = format!("the other site has no writable primary: `{}`", view.status);
                         return report;
                     }
                     if let Some(id) = duplicate_id(state, &view) {

@@ -150,7 +150,9 @@ pub(super) fn member(facts: &Facts, member: &MemberView) -> Verdicts {
 /// These warnings have no reason code. If their wording changes, they are merely shown twice.
 fn has_own_check(facts: &Facts, member: &MemberView, warning: &str) -> bool {
     let engine = facts.cluster.as_ref().and_then(|view| view.engine);
-    warning.starts_with(&format!("the certificate of {}, or its CA", member.id))
+    [&member.name, &member.id.to_string()]
+        .iter()
+        .any(|name| warning.starts_with(&format!("the certificate of {name}, or its CA")))
         || engine.is_some_and(|engine| versions::check_version(engine, &member.version).message == warning)
 }
 

@@ -32,7 +32,7 @@ impl Runtime {
             coordinator::Output::Send { to, order } => self.send_order(to, order, to_event),
             coordinator::Output::Propose { id, proposal } => {
                 spawn(async move {
-                    let text = proposal.to_string();
+                    let text = shared.with_names(&proposal.to_string());
                     let applied = log_outcome(&text, shared.consensus().propose_local(*proposal, PROPOSE_TIMEOUT).await);
                     shared.send(to_event(coordinator::Input::Proposed { id, applied })).await;
                 });
@@ -44,7 +44,7 @@ impl Runtime {
                     }
                 });
             }
-            coordinator::Output::Log(line) => tracing::info!(term, "{line}"),
+            coordinator::Output::Log(line) => tracing::info!(term, "{}", shared.with_names(&line)),
         }
     }
 
@@ -81,7 +81,7 @@ impl Runtime {
                 }
             };
             if let Some(Answer::Refused { reason }) = &answer {
-                tracing::info!(%to, reason, "Order refused");
+                tracing::info!(to = %shared.with_names(&to.to_string()), reason = shared.with_names(reason), "Order refused");
             }
             shared.send(to_event(coordinator::Input::Answered { from: to, ballot, answer })).await;
         });
