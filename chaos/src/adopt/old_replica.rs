@@ -23,7 +23,7 @@ pub(super) async fn start<'a>(old: &OldServer<'a>) -> Result<Option<OldServer<'a
     let data = old.cluster.data_dir(SECOND)?.with_file_name("old");
     let mut replica = OldServer::create_named(old.cluster, "replica", &data, member.ports.read_write)?;
     replica.start().await?;
-    let (source, replica_db) = (old.admin(), replica.admin()?);
+    let (source, replica_db) = (old.admin(), replica.admin());
     source.query("CREATE USER repl@'%' IDENTIFIED BY 'Secret-3'").await?;
     source.query("GRANT REPLICATION SLAVE ON *.* TO repl@'%'").await?;
     let port = old.port();
@@ -54,7 +54,7 @@ pub(super) async fn start<'a>(old: &OldServer<'a>) -> Result<Option<OldServer<'a
 /// `--set-aside` must refuse a writable replica, which could have unique data. Otherwise it renames the data directory unchanged.
 /// `fill_time` is how long the primary took to write the data.
 pub(super) async fn check_set_aside(old: &OldServer<'_>, mut replica: OldServer<'_>, fill_time: Duration) -> Result<()> {
-    let (replica_db, deadline) = (replica.admin()?, Instant::now() + CATCH_UP_TIMEOUT + fill_time * 3);
+    let (replica_db, deadline) = (replica.admin(), Instant::now() + CATCH_UP_TIMEOUT + fill_time * 3);
     // Counting millions of rows is slow, so wait for the last row first.
     for query in ["SELECT MAX(id) FROM shop.orders", "SELECT COUNT(*) FROM shop.orders"] {
         let expected = old.admin().query(query).await?;
