@@ -72,7 +72,7 @@ fn spec(options: &Options, durability: Durability) -> TestbedSpec {
         clients,
         warm_up,
         rate: 0,
-        max_backlog_ms: 0,
+        max_backlog_ms: None,
         keep,
     }
 }

@@ -68,9 +68,9 @@ pub struct Options {
     /// Maximum rows per second of all those clients together. 0 means unlimited.
     #[arg(long, value_name = "ROWS", default_value_t = 0)]
     pub rate: u32,
-    /// The cluster's setting of this name (MySQL, MariaDB). 0 leaves the default of a new cluster.
-    #[arg(long, default_value_t = 0)]
-    pub max_backlog_ms: u64,
+    /// Flow control limit (MySQL, MariaDB). 0 turns it off. Default: that of a new cluster.
+    #[arg(long)]
+    pub max_backlog_ms: Option<u64>,
     /// Repeats all faults this often.
     #[arg(long, default_value_t = 1)]
     pub repeat: u32,
@@ -270,7 +270,7 @@ mod tests {
             clients: 0,
             at_work: 0,
             rate: 0,
-            max_backlog_ms: 0,
+            max_backlog_ms: None,
             repeat,
             report: None,
             keep: false,

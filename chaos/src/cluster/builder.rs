@@ -59,6 +59,7 @@ pub struct Builder {
     databases: usize,
     witness: bool,
     settings: Settings,
+    max_backlog_ms: Option<u64>,
     isolation: Isolation,
     binaries: Option<Binaries>,
     regent: Option<PathBuf>,
@@ -110,6 +111,7 @@ impl Builder {
             databases: 3,
             witness: false,
             settings: Profile::Default.settings(),
+            max_backlog_ms: None,
             isolation: Isolation::default(),
             binaries: None,
             regent: None,
@@ -261,6 +263,13 @@ impl Builder {
         self
     }
 
+    /// `Some(0)` turns flow control off. [`Settings`] cannot, because it omits 0 and a new cluster then uses its default.
+    #[must_use]
+    pub(crate) fn max_backlog_ms(mut self, limit: Option<u64>) -> Self {
+        self.max_backlog_ms = limit;
+        self
+    }
+
     /// Sets a database parameter on all servers.
     #[must_use]
     pub fn server_setting(mut self, name: &str, value: impl std::fmt::Display) -> Self {
@@ -301,7 +310,8 @@ impl Builder {
         files::create_directories(&layout, &binary, self.disks)?;
         let regent = files::copy_binary(&layout, &regent)?;
         let application = files::write_secrets(&layout, self.sibling.as_ref().map(|(_, secrets)| &**secrets))?;
-        files::write_configs(&layout, &self.settings, &self.server_settings, &binary, self.joining)?;
+        let settings = files::initial_settings(&self.settings, self.max_backlog_ms)?;
+        files::write_configs(&layout, &settings, &self.server_settings, &binary, self.joining)?;
         create_certificates(&regent, &layout)?;
         if self.unprivileged {
             files::chown_agent_files(&layout, AGENT_UID)?;

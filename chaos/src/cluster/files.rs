@@ -88,14 +88,14 @@ pub(crate) fn chown_agent_files(layout: &Layout, user: u32) -> Result<()> {
 /// Writes every member's configuration file as JSON, which is valid YAML and quotes every path.
 pub(crate) fn write_configs(
     layout: &Layout,
-    settings: &Settings,
+    settings: &Value,
     parameters: &BTreeMap<String, String>,
     binary: &ServerBinary,
     joining: bool,
 ) -> Result<()> {
     let members: Vec<Value> = layout.members.iter().map(initial_member).collect();
     for (index, member) in layout.members.iter().enumerate() {
-        let mut config = member_config(layout, member, &members, settings, binary)?;
+        let mut config = member_config(layout, member, &members, settings, binary);
         if !member.witness && !parameters.is_empty() {
             config["database"]["server_settings"] = json!(parameters);
         }
@@ -132,13 +132,7 @@ fn initial_member(member: &Member) -> Value {
     entry
 }
 
-fn member_config(
-    layout: &Layout,
-    member: &Member,
-    members: &[Value],
-    settings: &Settings,
-    binary: &ServerBinary,
-) -> Result<Value> {
+fn member_config(layout: &Layout, member: &Member, members: &[Value], settings: &Value, binary: &ServerBinary) -> Value {
     let tls = layout.tls_dir();
     let mut config = json!({
         "cluster": "demo",
@@ -156,7 +150,7 @@ fn member_config(
             "key": tls.join(format!("{}.key", member.name)),
         },
         "token_file": layout.token_file(),
-        "settings": non_default(settings)?,
+        "settings": settings,
         "tags": member.tags,
         "witness": member.witness,
     });
@@ -176,15 +170,16 @@ fn member_config(
             config["supervisor"]["root"] = json!(root);
         }
     }
-    Ok(config)
+    config
 }
 
 /// Omits default values, because other versions of the agent may not know those settings.
-fn non_default(settings: &Settings) -> Result<Value> {
+pub(crate) fn initial_settings(settings: &Settings, max_backlog_ms: Option<u64>) -> Result<Value> {
     let as_value = |settings: &Settings| serde_json::to_value(settings).context("write the cluster's settings");
     let (mut value, defaults) = (as_value(settings)?, as_value(&super::Profile::Default.settings())?);
     if let Some(fields) = value.as_object_mut() {
         fields.retain(|name, field| defaults.get(name) != Some(&*field));
+        fields.extend(max_backlog_ms.map(|limit| ("max_backlog_ms".to_owned(), json!(limit))));
     }
     Ok(value)
 }
@@ -233,5 +228,11 @@ mod tests {
         let dir = tempfile::tempdir().expect("directory");
         fs::write(dir.path().join("m1-agent.log"), "one\ntwo\nthree\n").expect("log");
         assert_eq!(tails(dir.path(), 2), "---- m1-agent.log\ntwo\nthree\n");
+    }
+
+    #[test]
+    fn backlog_limit_of_zero_is_written() {
+        let written = |limit| initial_settings(&crate::Profile::Default.settings(), limit).expect("serialize");
+        assert_eq!((written(None), written(Some(0))), (json!({}), json!({ "max_backlog_ms": 0 })));
     }
 }

@@ -50,8 +50,8 @@ pub struct TestbedSpec {
     pub warm_up: Duration,
     /// Maximum rows per second of those clients. 0 means unlimited.
     pub rate: u32,
-    /// See [`regent_core::Settings::max_backlog_ms`].
-    pub max_backlog_ms: u64,
+    /// See [`regent_core::Settings::max_backlog_ms`]. `None` leaves the default of a new cluster.
+    pub max_backlog_ms: Option<u64>,
     /// Whether logs and data are kept.
     pub keep: bool,
 }
@@ -122,7 +122,7 @@ impl Testbed {
             true => builder.disks(true).settings(|settings| settings.acknowledge = Acknowledge::Memory),
             false => builder,
         };
-        let builder = builder.settings(|settings| settings.max_backlog_ms = spec.max_backlog_ms);
+        let builder = builder.max_backlog_ms(spec.max_backlog_ms);
         let cluster = builder.isolation(isolation).keep(spec.keep).start().await?;
         if let Err(error) = cluster.wait_healthy(BOOTSTRAP_TIMEOUT).await {
             eprintln!("{}", cluster.log_tails(30));

@@ -40,7 +40,7 @@ fn suite(engine: EngineKind) {
         clients: 0,
         at_work: 0,
         rate: 0,
-        max_backlog_ms: 0,
+        max_backlog_ms: None,
         seed,
         profile: Profile::Default,
         repeat: 1,
