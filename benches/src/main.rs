@@ -88,7 +88,7 @@ async fn main() -> ExitCode {
     }
     // An empty variable in a Makefile stands for no report.
     options.report = options.report.filter(|path| !path.as_os_str().is_empty());
-    exit_code(Box::pin(run::run(&options)).await.map(|results| results.passed()))
+    exit_code(Box::pin(run::run(&options)).await.map(|results| results.passed(options.floor_only)))
 }
 
 fn exit_code(passed: anyhow::Result<bool>) -> ExitCode {

@@ -50,8 +50,9 @@ impl Results {
     }
 
     /// Whether Regent's guarantees held and any requested peer was measured. The peer's own data loss is in its results.
-    pub(crate) fn passed(&self) -> bool {
-        self.report.passed() && !self.peer.as_ref().is_some_and(PeerResults::failed)
+    pub(crate) fn passed(&self, baseline_only: bool) -> bool {
+        let measured = !baseline_only || self.baseline_error.is_empty();
+        measured && self.report.passed() && !self.peer.as_ref().is_some_and(PeerResults::failed)
     }
 
     pub(crate) fn tables(&self) -> String {
@@ -123,6 +124,12 @@ mod tests {
     use regent_chaos::report::EventReport;
 
     use super::*;
+
+    #[test]
+    fn failed_baseline_fails_a_run_that_measures_nothing_else() {
+        let results = Results { baseline_error: "needs root".to_owned(), ..Results::default() };
+        assert!(results.passed(false) && !results.passed(true));
+    }
 
     #[test]
     fn phases_are_aggregated_by_fault_kind() {

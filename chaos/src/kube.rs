@@ -60,7 +60,8 @@ pub struct Options {
     pub database: Option<String>,
     /// Faults to inject, separated by commas: kill-server, kill-container, kill-agent, upgrade-agent, delete-pod, force-delete,
     /// lose-volume, power-off, power-cut, drain, rolling-update, scale, api-down, api-down-kill, webhook-down. Use all for all of
-    /// them, and odd or even for every second one. A Database resource also allows change-settings, more-members and sleep.
+    /// them, and odd or even for every second one. A Database resource also allows change-settings, change-resources,
+    /// new-version, window, grow, more-members and sleep.
     #[arg(long, default_value = "kill-server,delete-pod,force-delete,power-off")]
     pub faults: Faults,
     /// Apply this Database manifest first, and wait for the first write through its Service.

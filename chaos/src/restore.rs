@@ -165,6 +165,7 @@ impl Scenario {
             if let Some(position) = last.clone().filter(|_| since.elapsed().max(started.elapsed() / 4) > POLL_INTERVAL * 2) {
                 return Ok(position);
             }
+            ensure_in_time!(started.elapsed() < HEALTH_TIMEOUT, "the primary reports no position");
             sleep(POLL_INTERVAL / 10).await;
         }
     }

@@ -145,7 +145,7 @@ pub const SWITCHOVER: Fault = sync("switchover", |round| Box::pin(switchover::on
 /// A fault of the suite by its name.
 #[must_use]
 pub fn fault(name: &str) -> Option<&'static Fault> {
-    FAULTS.iter().find(|fault| fault.name == name)
+    FAULTS.iter().chain(POWER_FAULTS).find(|fault| fault.name == name)
 }
 
 const fn sync(name: &'static str, run: for<'r, 'a> fn(&'r mut Round<'a>) -> FaultFuture<'r>) -> Fault {
@@ -182,7 +182,8 @@ pub async fn run(options: &Options) -> Result<Report> {
     crate::workload::install_logging();
     let faults = selected_faults(options);
     if faults.is_empty() {
-        let names: Vec<&str> = FAULTS.iter().map(|fault| fault.name).collect();
+        let all = if options.power { POWER_FAULTS } else { FAULTS };
+        let names: Vec<&str> = all.iter().map(|fault| fault.name).collect();
         bail!("no fault is named like that; there are: {}", names.join(", "));
     }
     let mut report = Report { engine: options.engine.to_string(), ..Report::default() };
@@ -283,6 +284,11 @@ mod tests {
         assert_eq!(names(Some("server killed"), None, 2), ["server killed", "server killed"]);
         assert_eq!(names(Some("switchover"), None, 1), ["switchover there and back", "switchover, saturated"]);
         assert!(names(Some("no such fault"), None, 1).is_empty());
+    }
+
+    #[test]
+    fn power_faults_are_found_by_name() {
+        assert!(fault("power cut of a replica").is_some());
     }
 
     #[test]

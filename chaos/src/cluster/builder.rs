@@ -371,7 +371,7 @@ impl Builder {
         let layout = Layout { engine, isolation, slot: slot.number, base_dir: slot.base_dir.clone(), members };
         let longest = layout.run_dir(&layout.members[0]).join(".s.PGSQL.21005.lock");
         if longest.as_os_str().len() > 100 {
-            bail!("{} is too long for unix sockets: choose a shorter --base", self.runtime_dir.display());
+            bail!("{} is too long for unix sockets: choose a shorter XDG_RUNTIME_DIR", self.runtime_dir.display());
         }
         Ok(layout)
     }

@@ -124,7 +124,7 @@ fn ensure_owned_dir(dir: &Path) -> Result<()> {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
             let metadata = fs::symlink_metadata(dir).with_context(|| format!("look at {}", dir.display()))?;
             if !metadata.is_dir() || metadata.uid() != rustix::process::getuid().as_raw() {
-                bail!("{} belongs to somebody else: remove it or choose another with --base", dir.display());
+                bail!("{} is not a directory of this user: remove it", dir.display());
             }
             Ok(())
         }

@@ -22,7 +22,7 @@ pub(super) async fn confirmed_faults(kubectl: &Kubectl, options: &Options) -> Re
         let reasons: Vec<String> =
             unsupported.iter().filter_map(|fault| Some(format!("{fault} needs {}", missing_flag(*fault, options)?))).collect();
         let reasons = format!("{} (see --help)", reasons.join(", "));
-        if wanted.len() != Fault::ALL.len() || supported.is_empty() {
+        if *wanted != Fault::ALL || supported.is_empty() {
             let rest = supported.iter().map(Fault::to_string).collect::<Vec<_>>().join(",");
             let rest = if rest.is_empty() { rest } else { format!("; without them: --faults {rest}") };
             bail!("on a cluster that chaos/kube/up.sh has not made, {reasons}{rest}");

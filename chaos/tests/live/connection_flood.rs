@@ -45,7 +45,7 @@ async fn flood(cluster: &Cluster, primary: MemberId) -> Result<Vec<TcpStream>> {
     let mut ports = Vec::new();
     for member in cluster.members() {
         let at = |port| SocketAddr::new(member.host, port);
-        let api = if member.id == primary { CONNECTIONS - 3 * PER_PORT * 3 } else { PER_PORT };
+        let api = if member.id == primary { CONNECTIONS - (3 * cluster.members().len() - 1) * PER_PORT } else { PER_PORT };
         ports.extend([(at(member.ports.api), api), (at(member.ports.peer), PER_PORT), (at(member.ports.read_write), PER_PORT)]);
     }
     let mut open = Vec::with_capacity(CONNECTIONS);

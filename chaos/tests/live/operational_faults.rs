@@ -19,7 +19,7 @@ use regent_chaos::cluster::{Binaries, Cluster, member_of};
 use regent_chaos::ensure_in_time;
 use regent_chaos::record::Record;
 use regent_chaos::suite::{change_settings, force_failover, switch_over};
-use regent_chaos::verdict::{Verdict, worst};
+use regent_chaos::verdict::{Timeout, Verdict, worst};
 use regent_chaos::workload::{
     Load, Session, TABLE_TIMEOUT, Targets, Workload, check_after_timeout, install_logging, prepare_table, verify,
 };
@@ -106,7 +106,8 @@ impl Harness {
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        anyhow::bail!("no write was acknowledged within 10 s: {:?}", self.cluster.view().await.map(|view| view.status))
+        let status = self.cluster.view().await.map(|view| view.status);
+        Err(Timeout(format!("no write was acknowledged within 10 s: {status:?}")).into())
     }
 
     async fn wait_recovered(&self) -> Result<()> {

@@ -12,6 +12,7 @@ use super::{RELOAD_TIMEOUT, ok_stdout, regentctl};
 pub(super) async fn verifies_every_member(cluster: &Cluster) -> Result<()> {
     // The clients come from the servers' root file system.
     if !rustix::process::geteuid().is_root() {
+        regent_testkit::skip("the database clients need root");
         return Ok(());
     }
     let pem = eventually(|| ok_stdout(&regentctl(cluster, &["certs", "database-ca"])?)).await?;
