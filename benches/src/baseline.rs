@@ -45,15 +45,15 @@ pub(crate) async fn measure(options: &Options) -> Result<Baselines> {
         let first_id = u64::from(round) * 2000;
         servers.wait_streaming(roles[0], 2).await?;
         let ms = time_failover(&servers, roles, first_id).await;
-        let ms = ms.with_context(|| format!("floor, round {}", round + 1))?;
-        println!("{:>4}  {:<32} {ms:>8.1} ms", round + 1, "floor: killed");
+        let ms = ms.with_context(|| format!("baseline, round {}", round + 1))?;
+        println!("{:>4}  {:<32} {ms:>8.1} ms", round + 1, "baseline: killed");
         baselines.kill.add(ms);
-        servers.rejoin(roles[0], roles[1]).await.context("bring the killed server back")?;
+        servers.rejoin(roles[0], roles[1]).await.context("rejoin the killed server")?;
         roles.rotate_left(1);
         servers.wait_streaming(roles[0], 2).await?;
         let ms = switchover::measure(&mut servers, roles, first_id + 1000).await;
-        let ms = ms.with_context(|| format!("floor of a switchover, round {}", round + 1))?;
-        println!("{:>4}  {:<32} {ms:>8.1} ms", round + 1, "floor: switchover");
+        let ms = ms.with_context(|| format!("baseline of a switchover, round {}", round + 1))?;
+        println!("{:>4}  {:<32} {ms:>8.1} ms", round + 1, "baseline: switchover");
         baselines.switchover.add(ms);
         roles.rotate_left(1);
     }
@@ -133,7 +133,7 @@ impl Servers {
         }
         let mut session = servers.session(0).await?;
         let table = "CREATE TABLE floor_row (id bigint NOT NULL PRIMARY KEY)".to_owned();
-        timeout(STEP_TIMEOUT, session.execute(table)).await.context("make the table")??;
+        timeout(STEP_TIMEOUT, session.execute(table)).await.context("create the table")??;
         Ok(servers)
     }
 

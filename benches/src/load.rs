@@ -144,7 +144,7 @@ async fn run_workloads(options: &LoadOptions, results: &mut LoadResults, testbed
         tool.fill(&side).await.with_context(|| format!("fill the tables of {}", side.name))?;
     }
     // Flush the initial load's dirty pages, so that they do not slow the first run.
-    tokio::task::spawn_blocking(rustix::fs::sync).await.context("write out what the tables left")?;
+    tokio::task::spawn_blocking(rustix::fs::sync).await.context("flush the tables to disk")?;
     for work in &options.work {
         for side in testbed.sides().await?.into_iter().filter(|side| side.owns_tables) {
             tool.warm_up(&side, *work, WARM_UP_S).await.with_context(|| format!("warm {} up", side.name))?;
@@ -173,7 +173,7 @@ async fn round(bench: PairBench<'_>, backwards: bool) -> Result<Vec<(&'static st
     loop {
         match try_round(bench, backwards).await {
             Ok(runs) => return Ok(runs),
-            Err(error) if attempt < ATTEMPTS => eprintln!("regent-bench: played again: {error:#}"),
+            Err(error) if attempt < ATTEMPTS => eprintln!("regent-bench: retrying: {error:#}"),
             Err(error) => return Err(error),
         }
         attempt += 1;

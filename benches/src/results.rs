@@ -61,10 +61,10 @@ impl Results {
             gaps.add_row(row(kind, quantiles));
         }
         if let Some(baseline) = &self.baseline_ms {
-            gaps.add_row(row("floor: killed; scripted, no agent", baseline));
+            gaps.add_row(row("baseline: killed; scripted, no agent", baseline));
         }
         if let Some(baseline) = &self.baseline_switchover_ms {
-            gaps.add_row(row("floor: switchover; scripted, no agent", baseline));
+            gaps.add_row(row("baseline: switchover; scripted, no agent", baseline));
         }
         if let Some(peer) = &self.peer {
             for (kind, quantiles) in &peer.report.gap_ms_by_kind {
@@ -97,7 +97,7 @@ impl Results {
                 cost.add_row(vec![Cell::new(process), align_right(format!("{memory:.1}")), align_right(format!("{cpu:.2}"))]);
             }
         }
-        let note = if self.baseline_error.is_empty() { String::new() } else { format!("No floor: {}\n", self.baseline_error) };
+        let note = if self.baseline_error.is_empty() { String::new() } else { format!("No baseline: {}\n", self.baseline_error) };
         let peer = self.peer.as_ref().map(PeerResults::notes).unwrap_or_default();
         format!("{gaps}\n{phases}\n{cost}\n{note}{peer}{}\n{}", self.report.conditions.summary(), self.report.summary())
     }

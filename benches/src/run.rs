@@ -86,7 +86,10 @@ async fn measure(options: &Options, mut testbed: Testbed, faults: &[&Fault], rep
             if let Some(event) = report.events.last() {
                 let (kind, gap, rejoin) = (&event.kind, event.gap_ms, &event.rejoin);
                 let healthy_s = event.healthy_again_ms.unwrap_or_default() / 1000.0;
-                println!("{round:>4}  {kind:<32} {gap:>8.1} ms  whole after {healthy_s:>4.1} s, by {rejoin}  {}", event.verdict);
+                println!(
+                    "{round:>4}  {kind:<32} {gap:>8.1} ms  healthy after {healthy_s:>4.1} s, by {rejoin}  {}",
+                    event.verdict
+                );
             }
             if let Err(error) = result {
                 eprintln!("{error:#}\n{}", testbed.diagnostics().await);

@@ -77,7 +77,7 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
         log("its replica was stopped, and its data set aside");
     }
     let before = old.snapshot().await?;
-    log(&format!("an ordinary server runs: {}", before.summary()));
+    log(&format!("a standalone server runs: {}", before.summary()));
 
     let plan = adopt(cluster, &["--from", old.data_dir(), "--dry-run"])?;
     for expected in ["Migrated", "Overridden by Regent", "Each other member copies"] {
@@ -88,19 +88,19 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
 
     adopt(cluster, &["--from", old.data_dir(), "--stop"])?;
     adopt(cluster, &["--undo"])?;
-    old.start().await.context("the old server does not start after the way back")?;
-    before.compare(&old.snapshot().await?, true).context("after the way back")?;
-    log("adopted, and back again: the old server runs as before");
+    old.start().await.context("the old server does not start after the rollback")?;
+    before.compare(&old.snapshot().await?, true).context("after the rollback")?;
+    log("adopted and rolled back: the old server runs as before");
 
     if options.interrupt {
         interrupted::run(cluster, &mut old, &before).await.context("an adoption that is interrupted")?;
-        log("killed at each step, repeated or taken back: the old server runs as before");
+        log("killed at each step, then resumed or rolled back: the old server runs as before");
     }
 
     Connector::application(cluster, old.port())
         .query("CREATE TABLE moved (writer int, number int)")
         .await
-        .context("make a table")?;
+        .context("create a table")?;
     // The first member's router takes the old server's address. The other routers start later.
     let routers: Vec<u16> = cluster.databases().map(|member| member.ports.read_write).collect();
     let writers = Writers::start(cluster, &routers);
@@ -117,8 +117,8 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     log(&format!("adopted again: clients write after {:.1} s", adopted_at.elapsed().as_secs_f64()));
     writers.wait_progress().await.context("after the adoption")?;
     let gap = writers.take_longest_gap();
-    ensure_in_time!(gap < MAX_DOWNTIME, "nobody could write for {gap:?}");
-    log(&format!("they never stopped trying: none was kept from writing for longer than {:.1} s", gap.as_secs_f64()));
+    ensure_in_time!(gap < MAX_DOWNTIME, "no client could write for {gap:?}");
+    log(&format!("the longest write gap of any client was {:.1} s", gap.as_secs_f64()));
     let view = cluster.wait_healthy(HEALTH_TIMEOUT).await?;
     ensure!(view.primary == Some(FIRST), "{:?} is primary, and the data were with {FIRST}", view.primary);
     let after = Snapshot::of_member(cluster, FIRST).await?;
@@ -126,8 +126,8 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     log(&format!("{} members have the data; settings that differ are Regent's own:", view.members.len()));
     println!("         {}", before.changed_settings(&after).join(", "));
     if options.way_back {
-        let rows = roll_back(cluster, &mut old, &before, writers).await.context("the way back after the cluster has served")?;
-        log(&format!("back to the old server, with all that was written meanwhile: {rows}"));
+        let rows = roll_back(cluster, &mut old, &before, writers).await.context("the rollback after the cluster has served")?;
+        log(&format!("rolled back to the old server, with all writes since the adoption: {rows}"));
         return Ok(());
     }
 
@@ -147,7 +147,7 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     let rows = check_rows(&Connector::application(cluster, cluster.member(next)?.ports.database), &ledger).await?;
     log(&format!("the primary was killed: {next} serves the same data, and {rows}"));
     let refused = try_adopt(cluster, &["--undo", "--only-primary"])?;
-    ensure!(!refused.status.success(), "the way back was open though {next} is primary");
+    ensure!(!refused.status.success(), "the rollback was allowed although {next} is primary");
     cluster.start_member(FIRST)?;
     let all_synced = |view: &ClusterView| view.sync.members.len() == 2;
     cluster.wait_until("all members again", HEALTH_TIMEOUT, all_synced).await?;
@@ -161,7 +161,7 @@ async fn roll_back(cluster: &Cluster, old: &mut OldServer<'_>, before: &Snapshot
         cluster.terminate_member(member.id, MAX_DOWNTIME).await?;
     }
     let refusal = String::from_utf8_lossy(&try_adopt(cluster, &["--undo"])?.stderr).into_owned();
-    ensure!(refusal.contains("--only-primary"), "nobody has asked who was primary: {refusal}");
+    ensure!(refusal.contains("--only-primary"), "the refusal is not about the primary: {refusal}");
     adopt(cluster, &["--undo", "--only-primary"])?;
     old.start().await.context("start the old server")?;
     before.compare(&old.snapshot().await?, true)?;

@@ -43,7 +43,7 @@ pub async fn up(options: &ClusterOptions) -> Result<()> {
     println!("Starting {} members of {}; log: {}", options.members, options.engine, log_file().display());
     let result = tokio::select! {
         result = wait_started(&mut child) => result,
-        signal = interrupted() => signal.and_then(|()| bail!("interrupted: the cluster is ended")),
+        signal = interrupted() => signal.and_then(|()| bail!("interrupted: the cluster was stopped")),
     };
     if result.is_err() {
         stop_holder(&mut child).await?;
@@ -59,7 +59,7 @@ async fn wait_started(child: &mut Child) -> Result<()> {
             println!("{}", state.hints);
             return Ok(());
         }
-        if let Some(status) = child.try_wait().context("look at the background process")? {
+        if let Some(status) = child.try_wait().context("inspect the background process")? {
             eprintln!("{}", fs::read_to_string(log_file()).unwrap_or_default());
             bail!("the cluster did not start ({status})");
         }
@@ -75,7 +75,7 @@ async fn wait_started(child: &mut Child) -> Result<()> {
 /// Stops the background process after a failed start, and waits for its cleanup.
 async fn stop_holder(child: &mut Child) -> Result<()> {
     let deadline = Instant::now() + STOP_TIMEOUT;
-    while child.try_wait().context("look at the background process")?.is_none() {
+    while child.try_wait().context("inspect the background process")?.is_none() {
         ensure_in_time!(Instant::now() < deadline, "the background process {} has not ended after {STOP_TIMEOUT:?}", child.id());
         if let Some(pid) = i32::try_from(child.id()).ok().and_then(Pid::from_raw) {
             // The signal is repeated, because the first one may arrive before the handler is installed.
@@ -129,8 +129,8 @@ pub async fn down() -> Result<()> {
 
 fn spawn_holder(options: &ClusterOptions, source: &Binaries) -> Result<Child> {
     let _stale = fs::remove_file(state_file());
-    fs::create_dir_all(runtime_dir()).context("make the runtime directory")?;
-    let log = fs::File::create(log_file()).context("make the log of the background process")?;
+    fs::create_dir_all(runtime_dir()).context("create the runtime directory")?;
+    let log = fs::File::create(log_file()).context("create the log of the background process")?;
     let mut command = Command::new(std::env::current_exe().context("find this program")?);
     command.arg("hold").args(options.to_args());
     if let Binaries::Rootfs(root) = source {

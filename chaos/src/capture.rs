@@ -75,12 +75,12 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
             let logical = |view: &regent_core::view::MemberView| view.capture.as_ref().is_some_and(|capture| capture.logical);
             view.members.len() == targets.members.len() && view.members.iter().all(logical)
         };
-        cluster.wait_until("servers that write what readers need", ROLLOUT_TIMEOUT, all_logical).await?;
+        cluster.wait_until("servers that are configured for CDC", ROLLOUT_TIMEOUT, all_logical).await?;
         cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         log("the setting is in force on all members, while clients write");
     }
     let debezium = options.debezium.as_deref();
-    let position = prepare_consumer(cluster, &targets, debezium.is_some()).await.context("make an account for the reader")?;
+    let position = prepare_consumer(cluster, &targets, debezium.is_some()).await.context("create an account for the reader")?;
     let consumer = Consumer::start(cluster, position, debezium)?;
     for round in 1..=options.rounds {
         // A failover loses a slot that no replica has synchronized. A rejoined replica needs half a minute for that.
@@ -133,7 +133,7 @@ async fn wait_for_consumer(record: &Record, consumer: &Consumer) -> Result<()> {
     while consumer.newest_id() <= newest {
         ensure_in_time!(
             Instant::now() < deadline,
-            "the reader does not go on after row {}: {}",
+            "the CDC consumer is stuck after row {}: {}",
             consumer.newest_id(),
             consumer.last_error()
         );
@@ -186,7 +186,7 @@ async fn check_consumed(cluster: &Cluster, targets: &Targets, record: &Record, c
     let phantoms = consumer.row_ids().difference(&rows).count();
     println!("         {} changes read, {phantoms} of them lost by a failover", consumer.count());
     // MySQL and MariaDB send a change to consumers before a replica has it.
-    ensure!(phantoms == 0 || cluster.engine() != EngineKind::Postgres, "somebody has read what a failover has lost");
+    ensure!(phantoms == 0 || cluster.engine() != EngineKind::Postgres, "the CDC consumer read changes that a failover lost");
     Ok(())
 }
 

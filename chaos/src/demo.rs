@@ -148,7 +148,7 @@ impl Demo {
             Ok(())
         });
         let shutdown = self.cluster.shut_down().await;
-        let steps = [verified.context("judge what was written"), written, shutdown];
+        let steps = [verified.context("verify the writes"), written, shutdown];
         Ok(steps.map(Verdict::of).into_iter().fold(report.verdict(), Verdict::and))
     }
 

@@ -117,7 +117,7 @@ pub struct Options {
 }
 
 fn existing_path(text: &str) -> Result<PathBuf, String> {
-    std::fs::canonicalize(text).map_err(|error| format!("'{text}' is no program: {error}"))
+    std::fs::canonicalize(text).map_err(|error| format!("cannot find '{text}': {error}"))
 }
 
 /// Accepts one second to one hour.

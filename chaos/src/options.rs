@@ -44,7 +44,7 @@ pub struct ClusterOptions {
 }
 
 fn parse_durability(text: &str) -> Result<Durability> {
-    serde_json::from_value(text.into()).with_context(|| format!("unknown durability '{text}': say sync, strict or async"))
+    serde_json::from_value(text.into()).with_context(|| format!("unknown durability '{text}': use sync, strict or async"))
 }
 
 impl ClusterOptions {

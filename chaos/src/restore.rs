@@ -124,17 +124,17 @@ impl Scenario {
         let before = self.primary_position().await?;
         self.drop_table().await?;
         let dropped = self.primary_position().await?;
-        println!("Table {TABLE} is dropped. All was well at {at}.");
+        println!("Table {TABLE} is dropped. The recovery target is {at}.");
         let started = Instant::now();
         self.wait_for_plan(&["--at", &at.to_string()], "dry run").await?;
-        log_step("until the store had everything up to that instant", started);
+        log_step("archived up to the recovery target", started);
         self.restore_table(&at.to_string(), target_ns).await?;
         let mut target = format!("--at={at}");
         if self.options.by_transaction {
             target = format!("--before={}", first_after(&before, &dropped).context("name the transaction")?);
             target_ns = self.record.now_ns();
             self.wait_for_plan(&[&target], "dry run").await?;
-            println!("Everything before transaction {target} is wanted.");
+            println!("The recovery target is {target}.");
         }
         if self.options.running {
             return self.restore_online(&target, target_ns).await;
@@ -183,7 +183,7 @@ impl Scenario {
         members.iter().try_for_each(|id| self.cluster.start_member(*id))?;
         self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         self.check_copy_readable().await?;
-        log_step("taken back: all members are as they were before", started);
+        log_step("undone: all members have the pre-restore data", started);
         Ok(())
     }
 
@@ -225,10 +225,10 @@ impl Scenario {
         let started = Instant::now();
         members.iter().try_for_each(|id| self.cluster.start_member(*id))?;
         let is_serving = |view: &regent_core::view::ClusterView| view.phase == Some(regent_core::state::Phase::Serving);
-        self.cluster.wait_until("a primary upon the restored data", HEALTH_TIMEOUT, is_serving).await?;
+        self.cluster.wait_until("a primary on the restored data", HEALTH_TIMEOUT, is_serving).await?;
         log_step("served", started);
         self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
-        log_step("all members whole again", started);
+        log_step("all members healthy again", started);
         log_step("in all", overall_start);
         Ok(())
     }

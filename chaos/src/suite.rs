@@ -184,7 +184,7 @@ pub async fn run(options: &Options) -> Result<Report> {
     if faults.is_empty() {
         let all = if options.power { POWER_FAULTS } else { FAULTS };
         let names: Vec<&str> = all.iter().map(|fault| fault.name).collect();
-        bail!("no fault is named like that; there are: {}", names.join(", "));
+        bail!("no fault matches; choose from: {}", names.join(", "));
     }
     let mut report = Report { engine: options.engine.to_string(), ..Report::default() };
     let result = run_faults(options, &faults, &mut report).await;

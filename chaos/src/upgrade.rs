@@ -69,7 +69,7 @@ pub async fn run(options: &Options) -> Result<Verdict> {
     let engine = options.cluster.engine;
     let Some(from) = &options.from else { return servers::run(options).await };
     let older = binary_dir(from)?;
-    println!("Starting {} members of {engine} with the programs in {}.", options.cluster.members, older.display());
+    println!("Starting {} members of {engine} with the binaries in {}.", options.cluster.members, older.display());
     let newer = crate::cluster::regent_binary()?;
     let cluster = options.cluster.builder()?.regent(older.join("regent")).start().await.context("start the cluster")?;
     let mut upgrade = Upgrade::new(cluster, &newer).await?;
@@ -85,7 +85,7 @@ fn binary_dir(from: &str) -> Result<PathBuf> {
     }
     let mut script = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("programs.sh"));
     script.arg(from);
-    Ok(run_verbose(script).with_context(|| format!("build the programs of {from}"))?.trim().into())
+    Ok(run_verbose(script).with_context(|| format!("build the binaries of {from}"))?.trim().into())
 }
 
 impl Upgrade {
@@ -143,7 +143,7 @@ impl Upgrade {
         self.failover().await?;
         let primary = self.cluster.view().await?.primary.context("a healthy cluster has a primary")?;
         let elapsed = replication_tls::wait_required(&self.cluster, primary).await?;
-        println!("members are let in by TLS only   after {:.1} s", elapsed.as_secs_f64());
+        println!("TLS is required for members      after {:.1} s", elapsed.as_secs_f64());
         // The cluster view omits `server_tls`, but `hands_over` came with the same release.
         self.roll_back(primary, view.members.iter().any(|member| member.hands_over)).await
     }
@@ -162,7 +162,7 @@ impl Upgrade {
         for id in self.order(primary) {
             if id == primary && !supports_tls {
                 let elapsed = replication_tls::wait_optional(&self.cluster, primary).await?;
-                println!("members are let in without TLS   after {:.1} s", elapsed.as_secs_f64());
+                println!("TLS is optional for members      after {:.1} s", elapsed.as_secs_f64());
             }
             self.replace_agent("older agent again", id, &older).await?;
         }
@@ -230,7 +230,7 @@ impl Upgrade {
         let healthy_ns = self.record.now_ns();
         let deadline = Instant::now() + WRITE_TIMEOUT;
         while self.record.last_ack().is_none_or(|ack| ack.at_ns < healthy_ns) {
-            ensure_in_time!(Instant::now() < deadline, "{step} of {id}: nobody acknowledges writes any more");
+            ensure_in_time!(Instant::now() < deadline, "{step} of {id}: writes are no longer acknowledged");
             sleep(POLL_INTERVAL).await;
         }
         let now_ns = self.record.now_ns();

@@ -72,7 +72,7 @@ impl Verifier {
         }
         if report.compared == 0 {
             report.failed += 1;
-            eprintln!("Nobody serves: whether anything is lost is not known.");
+            eprintln!("No primary serves, so data loss cannot be checked.");
             return Ok(());
         }
         self.count_lost_by_round(targets, members, report).await

@@ -73,7 +73,7 @@ impl Servers {
             if let Some(mib) = setup.volume_mib {
                 let mut mount = Command::new("mount");
                 mount.args(["-t", "tmpfs", "-o", &format!("size={mib}m,mode=755"), "regent"]).arg(&dir);
-                ensure!(mount.status().context("start `mount`")?.success(), "make a volume in memory at {}", dir.display());
+                ensure!(mount.status().context("start `mount`")?.success(), "create a volume in memory at {}", dir.display());
             }
             chown(&dir, Some(SERVER_UID), Some(SERVER_UID)).with_context(|| format!("give {} to the server", dir.display()))?;
             for file in &setup.files {

@@ -45,7 +45,7 @@ pub(super) async fn measure(servers: &mut Servers, [primary, candidate, replica]
         servers.rejoin(primary, candidate).await?;
     } else {
         let follow = super::mysql::follow(engine, &mut writer, port, true);
-        timeout(STEP_TIMEOUT, follow).await.context("bring the old primary back")??;
+        timeout(STEP_TIMEOUT, follow).await.context("rejoin the old primary")??;
     }
     Ok(ms)
 }

@@ -31,7 +31,7 @@ impl Balancer {
         }
         let file = cluster.base_dir().join("haproxy.cfg");
         fs::write(&file, text).with_context(|| format!("write {}", file.display()))?;
-        let log = fs::File::create(cluster.base_dir().join("logs/haproxy.log")).context("make HAProxy's log")?;
+        let log = fs::File::create(cluster.base_dir().join("logs/haproxy.log")).context("create HAProxy's log")?;
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "setsid", "haproxy", "-db", "-f"]).arg(&file);
         command.stdin(Stdio::null()).stdout(log.try_clone().context("open HAProxy's log")?).stderr(log);

@@ -19,7 +19,7 @@ pub(super) struct Markers {
 impl Markers {
     pub(super) async fn new(mut primary: Session, replicas: Vec<Session>) -> Result<Self> {
         let table = "CREATE TABLE IF NOT EXISTS bench_marks (number bigint PRIMARY KEY)".to_owned();
-        timeout(APPLY_TIMEOUT, primary.execute(table)).await.context("make a table")??;
+        timeout(APPLY_TIMEOUT, primary.execute(table)).await.context("create a table")??;
         Ok(Self { primary, replicas })
     }
 

@@ -132,7 +132,7 @@ impl LoadTestbed {
         if options.alike && engine == EngineKind::Postgres {
             let sql = "SELECT count(*) FROM pg_stat_replication JOIN pg_stat_ssl USING (pid) WHERE ssl AND state <> 'backup'";
             let with_tls = plain.session(0).await?.number(sql, CONNECT_TIMEOUT).await?;
-            ensure!(with_tls == 2, "{with_tls} of the 2 plain replicas come by TLS: they are not alike");
+            ensure!(with_tls == 2, "{with_tls} of the 2 plain replicas use TLS, so the sides are not comparable");
         }
         let balancer = Balancer::start(&cluster)?;
         let plain_account = plain_account(&plain, engine).await?;

@@ -58,7 +58,7 @@ impl Tool {
             bail!("servers run in the engine's root file system, which needs root");
         };
         let program = crate::baseline::postgres_tool(&root, "pgbench")?;
-        ensure!(root.join(program.trim_start_matches('/')).exists(), "no pgbench in {}: build it anew", root.display());
+        ensure!(root.join(program.trim_start_matches('/')).exists(), "no pgbench in {}: rebuild it", root.display());
         Ok(Self { rows: rows.unwrap_or(1_000_000), pgbench: Some((root, program)) })
     }
 

@@ -120,7 +120,7 @@ impl Patroni {
             }
             sleep(POLL_INTERVAL).await;
         }
-        Err(last_error.context("make the writer's account"))
+        Err(last_error.context("create the writer's account"))
     }
 
     fn target(&self, member: u64) -> Result<&Target> {
@@ -147,7 +147,7 @@ impl Patroni {
     async fn leader(&self) -> Result<u64> {
         let cluster = self.get_any("/cluster").await?;
         let members = cluster["members"].as_array().context("find members in the answer")?;
-        let leader = members.iter().find(|member| member["role"] == "leader").context("nobody leads")?;
+        let leader = members.iter().find(|member| member["role"] == "leader").context("no member is the leader")?;
         member_id(&leader["name"]).context("read the leader's name")
     }
 }

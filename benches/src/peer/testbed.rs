@@ -228,7 +228,7 @@ impl<P: Product> PeerTestbed<P> {
             match self.product.health().await {
                 Ok(health) => return Ok(health),
                 Err(error) if Instant::now() > deadline => {
-                    return Err(error.context(format!("the peer's cluster is not whole after {HEALTH_TIMEOUT:?}")));
+                    return Err(error.context(format!("the peer's cluster is not healthy after {HEALTH_TIMEOUT:?}")));
                 }
                 Err(_) => sleep(POLL_INTERVAL * 10).await,
             }
@@ -245,7 +245,7 @@ impl<P: Product> PeerTestbed<P> {
     async fn wait_until(&self, what: &str, timeout: Duration, mut done: impl FnMut(&Record) -> bool) -> Result<()> {
         let deadline = Instant::now() + timeout;
         while !done(&self.record) {
-            ensure!(Instant::now() < deadline, "waited {timeout:?} in vain for {what}: {:?}", self.record.totals());
+            ensure!(Instant::now() < deadline, "timed out after {timeout:?} waiting for {what}: {:?}", self.record.totals());
             sleep(POLL_INTERVAL).await;
         }
         Ok(())

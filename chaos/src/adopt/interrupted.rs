@@ -72,7 +72,7 @@ fn kill_at(cluster: &Cluster, from: &str, step: &str, victim: Victim) -> Result<
     }
     let output = child.wait_with_output()?;
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(victim == Victim::Command || stderr.contains("repeat `regent adopt"), "it does not say how it goes on: {stderr}");
+    ensure!(victim == Victim::Command || stderr.contains("repeat `regent adopt"), "the error names no next step: {stderr}");
     Ok(())
 }
 

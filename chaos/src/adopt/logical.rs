@@ -58,7 +58,7 @@ pub(super) async fn run(cluster: &Cluster, options: &Options) -> Result<()> {
     scenario.fix_blockers().await?;
     let preflight = run_preflight(cluster, &[])?;
     ensure!(preflight.status.success(), "regent move-in: {}", output_text(&preflight));
-    scenario.log("an ordinary server runs; it was refused for all its reasons at once, and mended");
+    scenario.log("the source server runs; all its blockers were reported at once, and fixed");
 
     cluster.members().iter().try_for_each(|member| cluster.start_member(member.id))?;
     // Like clients with a multi-host connection string, the writers use whichever port accepts writes.
@@ -76,13 +76,13 @@ pub(super) async fn run(cluster: &Cluster, options: &Options) -> Result<()> {
     writers.wait_progress().await?;
     writers.take_longest_gap();
     let summary = if options.interrupt { scenario.interrupt_cutovers(options.seed).await? } else { scenario.cut_over()? };
-    writers.wait_progress().await.context("after the take-over")?;
+    writers.wait_progress().await.context("after the cutover")?;
     let gap = writers.take_longest_gap();
     scenario.log(&format!("{summary}\n         no writer waited longer than {:.2} s", gap.as_secs_f64()));
-    ensure!(Connector::postgres(port, "shop").query("SELECT 1").await.is_err(), "a superuser gets into the old server still");
+    ensure!(Connector::postgres(port, "shop").query("SELECT 1").await.is_err(), "a superuser can still log in to the old server");
     scenario.check_cleaned_up().await?;
     let again = regentctl(cluster, &["take-over", "--when-possible", "--yes"])?;
-    ensure!(!again.status.success(), "a cluster has taken over twice: {}", output_text(&again));
+    ensure!(!again.status.success(), "a second cutover succeeded: {}", output_text(&again));
     let view = cluster.wait_healthy(HEALTH_TIMEOUT).await?;
     cluster.kill_server(view.primary.context("no primary")?)?;
     cluster.wait_served_after(view.epoch, HEALTH_TIMEOUT).await?;
@@ -93,8 +93,8 @@ pub(super) async fn run(cluster: &Cluster, options: &Options) -> Result<()> {
         ensure!(*before == after, "not the same:\n{before:#?}\n{after:#?}");
     }
     let rows = check_rows(&Connector::application(cluster, router), &ledger).await?;
-    scenario.log(&format!("the primary was killed: {rows}; roles, rights, definitions and sequences are the same"));
-    ensure_in_time!(options.interrupt || gap < MAX_GAP, "nobody could write for {gap:?}");
+    scenario.log(&format!("the primary was killed: {rows}; roles, privileges, definitions and sequences are the same"));
+    ensure_in_time!(options.interrupt || gap < MAX_GAP, "no client could write for {gap:?}");
     Ok(())
 }
 
@@ -132,7 +132,7 @@ impl Scenario<'_> {
         let lag = |view: &regent_core::view::ClusterView| {
             view.members.iter().flat_map(|member| &member.warnings).find(|warning| warning.ends_with("KiB behind")).cloned()
         };
-        let view = self.cluster.wait_until("the distance is told", HEALTH_TIMEOUT, |view| lag(view).is_some()).await?;
+        let view = self.cluster.wait_until("the lag is reported", HEALTH_TIMEOUT, |view| lag(view).is_some()).await?;
         Ok(lag(&view).unwrap_or_default())
     }
 
@@ -169,7 +169,7 @@ impl Scenario<'_> {
             "SELECT nspname FROM pg_namespace WHERE nspname ~ '^regent' UNION ALL SELECT subname FROM pg_subscription";
         let (target, source) =
             (Connector::postgres_as(self.router(), "shop", self.login), Connector::postgres(self.old.port(), "template1"));
-        wait_for("nothing of the move in the cluster", async || Ok(target.query(leftovers).await?.is_empty())).await?;
+        wait_for("no migration objects in the cluster", async || Ok(target.query(leftovers).await?.is_empty())).await?;
         wait_for("no slot on the old server", async || Ok(source.query("SELECT 1 FROM pg_replication_slots").await?.is_empty()))
             .await
     }

@@ -81,7 +81,7 @@ pub async fn run(options: &Options) -> Result<Verdict> {
     ensure!(!options.logical || options.cluster.engine == EngineKind::Postgres, "--logical needs --engine postgres");
     let engine = options.cluster.engine;
     ensure!(!options.managed || options.logical || engine != EngineKind::Postgres, "--managed needs --logical with PostgreSQL");
-    ensure!(!options.managed || options.logical || !options.lost, "nobody could close a managed server that comes back");
+    ensure!(!options.managed || options.logical || !options.lost, "a managed server cannot be fenced when it returns");
     ensure!(!options.by_position || engine == EngineKind::Mysql, "--by-position needs --engine mysql");
     let cluster = options.cluster.builder()?.idle(true).start().await.context("prepare the cluster")?;
     let result =
@@ -111,18 +111,18 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     old.fill(options.rows).await.context("fill the old server")?;
     let initial = old.snapshot().await?;
     configure_source(&old, port, manual)?;
-    log(&format!("an ordinary server runs: {}", initial.summary()));
+    log(&format!("a standalone server runs: {}", initial.summary()));
 
     fix_blockers(&old, options).await?;
     let before = old.snapshot().await?;
     let preflight = run_preflight(cluster, &[])?;
     let output = output_text(&preflight);
     ensure!(preflight.status.success() && output.contains("Nothing blocks the migration"), "regent move-in: {output}");
-    ensure!(old.snapshot().await? == before, "the question has changed something");
-    log("it was asked everything, and nothing was changed");
+    ensure!(old.snapshot().await? == before, "the preflight checks changed something");
+    log("the preflight checks ran and changed nothing");
 
     let routers: Vec<u16> = cluster.databases().map(|member| member.ports.read_write).collect();
-    Connector::application(cluster, port).query("CREATE TABLE moved (writer int, number int)").await.context("make a table")?;
+    Connector::application(cluster, port).query("CREATE TABLE moved (writer int, number int)").await.context("create a table")?;
     for member in cluster.members().iter().map(|member| member.id) {
         cluster.start_member(member)?;
     }
@@ -145,36 +145,36 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
         ensure_in_time!(Instant::now() < deadline, "a member cannot be read: {error:#}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    ensure!(member.query("INSERT INTO moved VALUES (0, 0)").await.is_err(), "a member takes writes");
+    ensure!(member.query("INSERT INTO moved VALUES (0, 0)").await.is_err(), "a member accepts writes");
 
     if options.managed {
         provider::heartbeat(&old).await?;
     }
     cluster.stop_member(FIRST)?;
     if total > 1 {
-        cluster.wait_until("the others go on", HEALTH_TIMEOUT, |view| replicates(view, total - 1)).await?;
+        cluster.wait_until("the other members keep replicating", HEALTH_TIMEOUT, |view| replicates(view, total - 1)).await?;
     }
     cluster.start_member(FIRST)?;
     cluster.wait_until("all members again", HEALTH_TIMEOUT, |view| replicates(view, total)).await?;
-    log("the member that had copied first was killed, and is back; the others went on");
+    log("the first member to clone was killed and has rejoined; the others kept replicating");
     old.kill();
-    cluster.wait_until("the loss is told", HEALTH_TIMEOUT, |view| !is_source_up(view)).await?;
+    cluster.wait_until("the outage is reported", HEALTH_TIMEOUT, |view| !is_source_up(view)).await?;
     old.start().await?;
     cluster.wait_until("all follow again", HEALTH_TIMEOUT, |view| is_source_up(view) && replicates(view, total)).await?;
-    log("the old server was away for a moment: it was said, and they follow again");
+    log("a short outage of the old server was reported, and replication resumed");
     writers.wait_progress().await.context("through the routers, on the old server")?;
 
     let blocker = FenceBlocker::new(&old).await?;
     let refused = regentctl(cluster, &["take-over", "--yes"])?;
     drop(blocker);
-    ensure!(!refused.status.success(), "a take-over succeeded without the right to close: {}", output_text(&refused));
-    writers.wait_progress().await.context("after a take-over that was given up")?;
-    log("a take-over that could not be done has changed nothing");
+    ensure!(!refused.status.success(), "a cutover succeeded without the privilege to fence: {}", output_text(&refused));
+    writers.wait_progress().await.context("after an aborted cutover")?;
+    log("a failed cutover changed nothing");
 
     if options.lost {
         lose_source(cluster, &mut old, port).await?;
         writers.wait_progress().await.context("after the loss")?;
-        log("the old server was given up once it was gone, and was closed when it came back");
+        log("the unreachable old server was abandoned, and was fenced when it returned");
         return Ok(());
     }
 
@@ -183,7 +183,7 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     if let Some(stopped) = stopped {
         cluster.stop_member(stopped)?;
         cluster
-            .wait_until("the others go on", HEALTH_TIMEOUT, |view| {
+            .wait_until("the other members keep replicating", HEALTH_TIMEOUT, |view| {
                 view.leader.is_some_and(|leader| leader != stopped) && is_source_up(view)
             })
             .await?;
@@ -192,13 +192,13 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     writers.take_longest_gap();
     let cutover = if manual { manual_cutover(&old, options).await? } else { regentctl(cluster, &["take-over", "--yes"])? };
     ensure!(cutover.status.success(), "regentctl take-over: {}", output_text(&cutover));
-    writers.wait_progress().await.context("after the take-over")?;
+    writers.wait_progress().await.context("after the cutover")?;
     log(output_text(&cutover).trim());
     let late_write = Connector::application(cluster, port).query("INSERT INTO moved VALUES (0, 0)").await;
-    ensure!(late_write.is_err(), "the old server takes writes still");
+    ensure!(late_write.is_err(), "the old server still accepts writes");
     if cluster.engine() == EngineKind::Postgres {
         let login = Connector::postgres(port, "postgres").query("SELECT 1").await;
-        ensure!(login.is_err(), "the account that the cluster was given gets into the old server still");
+        ensure!(login.is_err(), "the migration account can still log in to the old server");
     }
     stopped.map(|stopped| cluster.start_member(stopped)).transpose()?;
     let view = cluster.wait_healthy(HEALTH_TIMEOUT).await?;
@@ -209,7 +209,7 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
     log(&format!("{primary} serves; no writer waited longer than {:.2} s", gap.as_secs_f64()));
     let after = Snapshot::of_member(cluster, primary).await?;
     let (before, after) = if older.is_some() { (before.without_admins(), after.without_admins()) } else { (before, after) };
-    before.compare(&after, false).context("after the take-over")?;
+    before.compare(&after, false).context("after the cutover")?;
 
     cluster.stop_member(primary)?;
     if total == 1 {
@@ -232,7 +232,7 @@ async fn run_steps(cluster: &Cluster, options: &Options) -> Result<()> {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
-    ensure_in_time!(gap < MAX_GAP, "nobody could write for {gap:?}");
+    ensure_in_time!(gap < MAX_GAP, "no client could write for {gap:?}");
     Ok(())
 }
 
@@ -258,7 +258,7 @@ fn count_clones(cluster: &Cluster) -> Result<usize> {
 /// `--lost` must be refused while the source is reachable. A lost source that returns must be fenced.
 async fn lose_source(cluster: &Cluster, old: &mut OldServer<'_>, port: u16) -> Result<()> {
     let refused = regentctl(cluster, &["take-over", "--lost", "--yes"])?;
-    ensure!(!refused.status.success(), "a server that answers was given up: {}", output_text(&refused));
+    ensure!(!refused.status.success(), "a reachable server was abandoned: {}", output_text(&refused));
     old.kill();
     let cutover = regentctl(cluster, &["take-over", "--lost", "--yes"])?;
     ensure!(cutover.status.success(), "regentctl take-over --lost: {}", output_text(&cutover));
@@ -267,11 +267,11 @@ async fn lose_source(cluster: &Cluster, old: &mut OldServer<'_>, port: u16) -> R
     ensure!(old.is_running()?, "the old server did not come back");
     let (db, deadline) = (Connector::application(cluster, port), Instant::now() + Duration::from_secs(30));
     while db.query("INSERT INTO moved VALUES (0, 0)").await.is_ok() {
-        ensure!(Instant::now() < deadline, "the old server came back, and takes writes");
+        ensure!(Instant::now() < deadline, "the old server came back, and accepts writes");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     tokio::time::sleep(Duration::from_secs(3)).await;
-    ensure!(db.query("INSERT INTO moved VALUES (0, 0)").await.is_err(), "the old server was opened again");
+    ensure!(db.query("INSERT INTO moved VALUES (0, 0)").await.is_err(), "the old server is no longer fenced");
     Ok(())
 }
 
@@ -281,14 +281,14 @@ async fn manual_cutover(old: &OldServer<'_>, options: &Options) -> Result<Output
     let mut cutover = cutover.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().context("run regentctl")?;
     let (mut stderr, mut output) = (BufReader::new(cutover.stderr.take().context("its words")?), String::new());
     stderr.read_line(&mut output)?;
-    ensure!(output.contains("block writes manually"), "regentctl does not wait for people: {output}");
+    ensure!(output.contains("block writes manually"), "regentctl does not wait for the operator: {output}");
     if options.managed {
         provider::block_writes(old).await?;
     } else {
         // The flush leaves a last binlog file without transactions.
         for statement in ["SET GLOBAL read_only = ON", "FLUSH NO_WRITE_TO_BINLOG BINARY LOGS", "SET PERSIST super_read_only = ON"]
         {
-            old.admin().query(statement).await.context("close the old server")?;
+            old.admin().query(statement).await.context("fence the old server")?;
         }
     }
     Ok(cutover.wait_with_output()?)

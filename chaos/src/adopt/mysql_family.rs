@@ -19,7 +19,7 @@ pub(super) const CONTENT_QUERIES: &[(&str, &str)] = &[
         "SELECT GRANTEE, PRIVILEGE_TYPE, IS_GRANTABLE FROM information_schema.USER_PRIVILEGES WHERE GRANTEE NOT LIKE '_regent%' ORDER BY 1, 2",
     ),
     (
-        "rights on databases",
+        "privileges on databases",
         // MariaDB 11.3 adds this privilege to accounts that had all privileges.
         "SELECT GRANTEE, TABLE_SCHEMA, PRIVILEGE_TYPE FROM information_schema.SCHEMA_PRIVILEGES \
          WHERE GRANTEE NOT LIKE '_regent%' AND PRIVILEGE_TYPE <> 'SHOW CREATE ROUTINE' ORDER BY 1, 2, 3",
@@ -38,7 +38,7 @@ pub(super) const CONTENT_QUERIES: &[(&str, &str)] = &[
         "SELECT EVENT_NAME, SHA2(EVENT_DEFINITION, 256), INTERVAL_VALUE, DEFINER FROM information_schema.EVENTS WHERE EVENT_SCHEMA = 'shop'",
     ),
     (
-        "rights on tables",
+        "privileges on tables",
         "SELECT GRANTEE, TABLE_NAME, PRIVILEGE_TYPE FROM information_schema.TABLE_PRIVILEGES WHERE TABLE_SCHEMA = 'shop' ORDER BY 1, 2, 3",
     ),
     (

@@ -113,7 +113,7 @@ impl<'a> OldServer<'a> {
         };
         let deadline = Instant::now() + TIMEOUT;
         while db.query("SELECT 1").await.is_err() {
-            ensure!(self.is_running()?, "the old server has ended");
+            ensure!(self.is_running()?, "the old server has exited");
             ensure_in_time!(Instant::now() < deadline, "the old server does not answer");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

@@ -86,14 +86,14 @@ async fn run_steps(first: &Cluster, second: &Cluster, options: &Options) -> Resu
     start(first)?;
     first.wait_healthy(HEALTH_TIMEOUT).await.context("the first site")?;
     let db = Connector::application(first, routers(first)[0]);
-    db.query("CREATE TABLE moved (writer int, number int)").await.context("make a table")?;
+    db.query("CREATE TABLE moved (writer int, number int)").await.context("create a table")?;
     log("the first site serves");
 
     set_source(second, first)?;
     start(second)?;
     let writers = Writers::start(first, &[routers(first), routers(second)].concat());
     second.wait_until("the second site follows", HEALTH_TIMEOUT, |view| replicates(view, second.databases().count())).await?;
-    log("the second site follows it, and takes no writes");
+    log("the second site follows it, and accepts no writes");
     ensure!(
         Connector::application(second, second.members()[0].ports.database)
             .query("INSERT INTO moved VALUES (0, 0)")
@@ -121,11 +121,11 @@ async fn run_steps(first: &Cluster, second: &Cluster, options: &Options) -> Resu
         writers.wait_progress().await?;
         first.wait_healthy(HEALTH_TIMEOUT).await?;
         second
-            .wait_until("the second site follows on", HEALTH_TIMEOUT, |view| replicates(view, second.databases().count()))
+            .wait_until("the second site keeps replicating", HEALTH_TIMEOUT, |view| replicates(view, second.databases().count()))
             .await?;
-        log(&format!("{primary} was killed, and {other} of the second site: both go on"));
+        log(&format!("{primary} and {other} of the second site were killed: both sites recovered"));
     }
-    ensure!(count_clones(second) == copies, "a member of the second site was copied anew");
+    ensure!(count_clones(second) == copies, "a member of the second site was recloned");
 
     match options.only {
         Some(Stage::Change) => swap_roles(second, first, writers, &log).await,
@@ -173,10 +173,10 @@ async fn swap_roles(new: &Cluster, old: &Cluster, writers: Writers, log: &impl F
     let gap = writers.take_longest_gap();
     new.wait_healthy(HEALTH_TIMEOUT).await?;
     old.wait_until("the site that served follows", HEALTH_TIMEOUT, |view| replicates(view, old.databases().count())).await?;
-    log(&format!("the sites have changed places; no writer waited longer than {:.2} s", gap.as_secs_f64()));
+    log(&format!("the sites have swapped roles; no writer waited longer than {:.2} s", gap.as_secs_f64()));
     let ledger = writers.stop().await?;
     log(&check_rows(&Connector::application(new, routers(new)[0]), &ledger).await?);
-    ensure_in_time!(gap < MAX_GAP, "nobody could write for {gap:?}");
+    ensure_in_time!(gap < MAX_GAP, "no client could write for {gap:?}");
     Ok(())
 }
 
@@ -184,7 +184,7 @@ async fn swap_roles(new: &Cluster, old: &Cluster, writers: Writers, log: &impl F
 async fn lose_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<()> {
     let writers = restart_writers(old, new).await?;
     let refused = regentctl(new, &["take-over", "--lost", "--yes"])?;
-    ensure!(!refused.status.success(), "a site that answers was given up: {}", output_text(&refused));
+    ensure!(!refused.status.success(), "a reachable site was abandoned: {}", output_text(&refused));
     // Some rows must be too old to be lost, or the check below could not fail.
     tokio::time::sleep(2 * LOSS_WINDOW).await;
     let unreplicated_since = Instant::now() - LOSS_WINDOW;
@@ -212,7 +212,10 @@ async fn lose_site(new: &Cluster, old: &Cluster, log: &impl Fn(&str)) -> Result<
     let ledger = writers.stop().await?;
     let db = Connector::application(new, routers(new)[0]);
     let lost = ledger.check(&db.query(ROW_COUNTS).await?, Some(unreplicated_since..lost_at))?;
-    log(&format!("it came back, and follows: {lost} of {} acknowledged rows were lost with it", ledger.acknowledged.len()));
+    log(&format!(
+        "the lost site rejoined as standby: {lost} of {} acknowledged rows were lost with it",
+        ledger.acknowledged.len()
+    ));
     wait_same_rows(new, old).await
 }
 
@@ -239,7 +242,7 @@ async fn split_brain(standby: &Cluster, active: &Cluster, log: &impl Fn(&str)) -
     insert_row(standby, 1001).await?;
     stop(standby)?;
     start(active)?;
-    active.wait_healthy(HEALTH_TIMEOUT).await.context("the site that was given up, alone")?;
+    active.wait_healthy(HEALTH_TIMEOUT).await.context("the abandoned site, in isolation")?;
     insert_row(active, 1002).await?;
     let copies = count_clones(standby);
     start(standby)?;
@@ -247,20 +250,22 @@ async fn split_brain(standby: &Cluster, active: &Cluster, log: &impl Fn(&str)) -
         let diverged = view.members.iter().filter(|member| member.why_not.contains("regentctl reinit")).count();
         view.primary.is_some_and(MemberId::is_source) && diverged >= standby.databases().count()
     };
-    standby.wait_until("whoever comes back last stops, and keeps what it holds", HEALTH_TIMEOUT, all_diverged).await?;
-    ensure!(count_clones(standby) == copies, "what people had written there was given up");
-    log("each site has served alone; the one that came back last takes no more writes, and keeps what it holds");
+    standby.wait_until("the last site to return blocks writes and keeps its data", HEALTH_TIMEOUT, all_diverged).await?;
+    ensure!(count_clones(standby) == copies, "the users' writes on that site were discarded");
+    log("split brain: the last site to return blocks writes and keeps its data");
     for member in standby.databases() {
         let reclone = regentctl(standby, &["reinit", &member.id.to_string(), "--force", "--yes"])?;
         ensure!(reclone.status.success(), "regentctl reinit {}: {}", member.id, output_text(&reclone));
     }
     standby
-        .wait_until("it follows once a person has said so", HEALTH_TIMEOUT, |view| replicates(view, standby.databases().count()))
+        .wait_until("the site replicates after the operator's command", HEALTH_TIMEOUT, |view| {
+            replicates(view, standby.databases().count())
+        })
         .await?;
     let rows =
         Connector::application(active, routers(active)[0]).query("SELECT DISTINCT writer FROM moved WHERE writer > 1000").await?;
-    ensure!(rows == ["1002"], "the site that went on has {rows:?}");
-    log("it follows the other one, as a person wanted");
+    ensure!(rows == ["1002"], "the surviving site has {rows:?}");
+    log("the site is a standby again, as the operator requested");
     Ok(())
 }
 

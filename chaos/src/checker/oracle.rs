@@ -138,7 +138,7 @@ impl Oracle {
             let reason = if self.order.contains(&server.member) {
                 "acknowledged outside every tenure of its server: two servers wrote"
             } else {
-                "acknowledged by a member that was never appointed"
+                "acknowledged by a member that was never promoted"
             };
             self.add_conflict(reason, ack, self.newest_ack);
         } else {

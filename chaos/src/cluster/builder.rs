@@ -99,7 +99,7 @@ impl std::str::FromStr for Profile {
             "classic" => Ok(Self::Classic),
             "fast" => Ok(Self::Fast),
             "slow" => Ok(Self::Slow),
-            other => bail!("unknown profile '{other}': say default, classic, fast or slow"),
+            other => bail!("unknown profile '{other}': use default, classic, fast or slow"),
         }
     }
 }
@@ -393,7 +393,7 @@ fn create_certificates(regent: &Path, layout: &Layout) -> Result<()> {
     for member in &layout.members {
         args.extend(["--member".into(), format!("{}={}", member.id.0, member.name).into()]);
     }
-    command::run(regent, args).context("make the certificates")
+    command::run(regent, args).context("create the certificates")
 }
 
 /// The processes of one member, the supervisor first.

@@ -95,7 +95,7 @@ pub(crate) fn remove(resources: &Resources) -> Result<()> {
 /// Kills every process of the cluster, including reparented ones.
 fn kill_all(resources: &Resources) -> Result<()> {
     if resources.marker.is_empty() || resources.base.as_os_str().is_empty() {
-        bail!("refuse to clean up by an empty ledger");
+        bail!("refuse to clean up with an empty resource list");
     }
     let own_pid = i32::try_from(std::process::id()).unwrap_or_default();
     let deadline = Instant::now() + KILL_TIMEOUT;
@@ -181,7 +181,7 @@ fn install_exit_hooks() {
 }
 
 fn wait_for_signal() -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("make a runtime")?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("create a runtime")?;
     runtime.block_on(interrupted())
 }
 

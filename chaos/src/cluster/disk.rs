@@ -37,7 +37,7 @@ exec "$@""#;
 /// Creates the member's disk and mounts it over the member's empty directory.
 pub(crate) fn create(layout: &Layout, member: &Member) -> Result<()> {
     let (image, dir) = (disk_file(layout, member, "img"), layout.member_dir(member));
-    fs::create_dir_all(image.parent().context("find the disks")?).context("make the directory of the disks")?;
+    fs::create_dir_all(image.parent().context("find the disks")?).context("create the directory of the disks")?;
     run("truncate", [OsString::from("-s"), DISK_SIZE.into(), image.clone().into()])?;
     run("mkfs.ext4", [OsString::from("-q"), "-F".into(), image.clone().into()])?;
     mount(&image, &dir)?;

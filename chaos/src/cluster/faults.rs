@@ -384,7 +384,7 @@ impl Drop for CrashLoop {
 
 /// Uses up all free space. Most is allocated without writing, because the disk may be a sparse file.
 fn fill(path: &Path) -> Result<()> {
-    let mut file = OpenOptions::new().create(true).append(true).open(path).context("make the filler")?;
+    let mut file = OpenOptions::new().create(true).append(true).open(path).context("create the filler")?;
     let (mut size, mut offset) = (1_u64 << 30, 0);
     while size >= 1 << 20 {
         match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), offset, size) {

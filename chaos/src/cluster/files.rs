@@ -62,7 +62,7 @@ pub(crate) fn write_secrets(layout: &Layout, copy_from: Option<&Path>) -> Result
             None => Alphanumeric.sample_string(&mut rand::rng(), 24),
         };
         let path = layout.secret(name);
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).context("make a secret")?;
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).context("create a secret")?;
         file.write_all(secret.as_bytes()).with_context(|| format!("write {}", path.display()))?;
         Ok(secret)
     };

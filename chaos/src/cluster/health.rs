@@ -24,7 +24,7 @@ pub(crate) fn view_problem(
     durability: Durability,
     databases: &[(MemberId, bool)],
 ) -> Option<String> {
-    let Some(primary) = view.primary else { return Some("nobody was appointed".into()) };
+    let Some(primary) = view.primary else { return Some("no primary was selected".into()) };
     if view.phase != Some(Phase::Serving) {
         return Some(format!("{primary} does not serve yet: {:?}", view.phase));
     }
@@ -62,7 +62,7 @@ fn member_problem(member: &MemberView, view: &ClusterView, is_primary: bool) -> 
     if member.draining {
         return Some("is draining".into());
     }
-    (!is_primary && member.lag.is_none()).then(|| "does not say how far it is behind".into())
+    (!is_primary && member.lag.is_none()).then(|| "reports no lag".into())
 }
 
 #[cfg(test)]

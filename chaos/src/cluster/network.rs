@@ -46,7 +46,7 @@ fn veth(slot: u16, member: &Member) -> String {
 /// Creates the bridge and the namespaces.
 pub(crate) fn build(layout: &Layout) -> Result<()> {
     let bridge = bridge(layout.slot);
-    ip(&["link", "add", &bridge, "type", "bridge"]).context("make a bridge (needs root)")?;
+    ip(&["link", "add", &bridge, "type", "bridge"]).context("create a bridge (needs root)")?;
     ip(&["addr", "add", &format!("{}/24", Layout::client_host(layout.slot)), "dev", &bridge])?;
     ip(&["link", "set", &bridge, "up"])?;
     if std::fs::read_to_string("/proc/sys/net/bridge/bridge-nf-call-iptables").is_ok_and(|value| value.trim() == "1") {

@@ -114,7 +114,7 @@ impl Cluster {
     pub async fn primary(&self) -> Result<MemberId> {
         let view = self.view().await?;
         let serving = view.phase == Some(regent_core::state::Phase::Serving);
-        view.primary.filter(|_| serving).with_context(|| format!("nobody serves: {}", view.status))
+        view.primary.filter(|_| serving).with_context(|| format!("no primary serves: {}", view.status))
     }
 
     async fn wait_for(
@@ -132,7 +132,7 @@ impl Cluster {
                 },
                 Err(error) => format!("{error:#}"),
             };
-            ensure_in_time!(Instant::now() < until, "waited {deadline:?} in vain for {what}: {last}");
+            ensure_in_time!(Instant::now() < until, "timed out after {deadline:?} waiting for {what}: {last}");
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }

@@ -78,7 +78,7 @@ impl Restarter {
         let thread = std::thread::Builder::new()
             .name(format!("keep {}", shared.name))
             .spawn(move || worker.restart_loop())
-            .context("start a keeper's thread")?;
+            .context("start a restarter thread")?;
         Ok(Self { shared, thread: Mutex::new(Some(thread)) })
     }
 

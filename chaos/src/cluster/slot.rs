@@ -83,14 +83,14 @@ impl Slot {
     /// Records the resources that the run is about to create. `None` clears the record.
     pub(crate) fn write(&mut self, resources: Option<&Resources>) -> Result<()> {
         let text = resources.map(serde_json::to_vec).transpose()?.unwrap_or_default();
-        self.file.set_len(0).context("empty the slot's ledger")?;
-        self.file.seek(SeekFrom::Start(0)).context("rewind the slot's ledger")?;
-        self.file.write_all(&text).context("write the slot's ledger")
+        self.file.set_len(0).context("empty the slot's resource list")?;
+        self.file.seek(SeekFrom::Start(0)).context("rewind the slot's resource list")?;
+        self.file.write_all(&text).context("write the slot's resource list")
     }
 
     fn read_resources(&mut self) -> Result<Option<Resources>> {
         let mut text = String::new();
-        self.file.read_to_string(&mut text).context("read the slot's ledger")?;
+        self.file.read_to_string(&mut text).context("read the slot's resource list")?;
         // A run that was killed while writing this file had not created anything yet.
         Ok(serde_json::from_str(&text).ok())
     }
@@ -122,7 +122,7 @@ fn ensure_owned_dir(dir: &Path) -> Result<()> {
     match fs::DirBuilder::new().mode(0o755).create(dir) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
-            let metadata = fs::symlink_metadata(dir).with_context(|| format!("look at {}", dir.display()))?;
+            let metadata = fs::symlink_metadata(dir).with_context(|| format!("inspect {}", dir.display()))?;
             if !metadata.is_dir() || metadata.uid() != rustix::process::getuid().as_raw() {
                 bail!("{} is not a directory of this user: remove it", dir.display());
             }

@@ -19,12 +19,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) async fn create_database(kubectl: Kubectl, file: &Path, options: &Options) -> Result<Testbed> {
     let started = Instant::now();
     let path = file.to_str().context("use the name of the file")?;
-    kubectl.run(&["apply", "-f", path]).await.context("make the database")?;
+    kubectl.run(&["apply", "-f", path]).await.context("create the database")?;
     let testbed = loop {
         match Testbed::find(kubectl.clone(), options).await {
             Ok(testbed) => break testbed,
             Err(error) if started.elapsed() > FIRST_WRITE_TIMEOUT => {
-                bail!(Timeout(format!("wait for what the controllers make: {error:#}")))
+                bail!(Timeout(format!("wait for the controllers' objects: {error:#}")))
             }
             Err(_) => sleep(POLL_INTERVAL).await,
         }

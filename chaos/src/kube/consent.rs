@@ -25,7 +25,7 @@ pub(super) async fn confirmed_faults(kubectl: &Kubectl, options: &Options) -> Re
         if *wanted != Fault::ALL || supported.is_empty() {
             let rest = supported.iter().map(Fault::to_string).collect::<Vec<_>>().join(",");
             let rest = if rest.is_empty() { rest } else { format!("; without them: --faults {rest}") };
-            bail!("on a cluster that chaos/kube/up.sh has not made, {reasons}{rest}");
+            bail!("on a cluster that chaos/kube/up.sh did not create, {reasons}{rest}");
         }
         println!("Left out: {reasons}.");
     }
@@ -51,10 +51,10 @@ async fn confirm(kubectl: &Kubectl, faults: &[Fault], options: &Options) -> Resu
     let server = server.unwrap_or_else(|_| "an unknown address".into());
     if !stdin().is_terminal() {
         bail!(
-            "KUBECONFIG names a cluster ({server}) that chaos/kube/up.sh has not made: say --yes if {namespace}/{cluster} may be broken"
+            "KUBECONFIG names a cluster ({server}) that chaos/kube/up.sh did not create: use --yes if {namespace}/{cluster} may be broken"
         );
     }
-    println!("KUBECONFIG names the cluster at {server}, which chaos/kube/up.sh has not made.");
+    println!("KUBECONFIG names the cluster at {server}, which chaos/kube/up.sh did not create.");
     println!("The primary of {namespace}/{cluster} will be lost {rounds} times by each of");
     faults.iter().for_each(|fault| println!("{}", fault.help_line()));
     print!("Type the name of the StatefulSet to go on: ");

@@ -94,7 +94,7 @@ pub async fn run(options: Options) -> Result<Verdict> {
     }
     let stopped = writers.stop().await;
     if demo.stop.is_cancelled() {
-        bail!("interrupted by a signal: nothing was compared; what was switched off is on again");
+        bail!("interrupted by a signal: no rows were compared, and the faults were reverted");
     }
     // Data that could not be compared may be lost, so even a timeout fails here.
     let verdict = demo.finish(&options).await.unwrap_or_else(|error| Verdict::Failed(format!("{error:#}")));
@@ -110,7 +110,7 @@ fn stop_signals() -> Result<CancellationToken> {
             _ = tokio::signal::ctrl_c() => {}
             _ = terminate.recv() => {}
         }
-        eprintln!("Interrupted: taking back what was switched off.");
+        eprintln!("Interrupted: reverting the faults.");
         trigger.cancel();
     });
     Ok(stop)
@@ -125,9 +125,9 @@ async fn print_plan(testbed: &Testbed, faults: &[Fault], options: &Options) -> R
         let role = member.map_or_else(|| "no member".into(), |member| format!("{:?}", member.role).to_lowercase());
         println!("  {} on {}: {role}{}", pod.name, pod.node, if pod.ready { "" } else { ", not ready" });
     }
-    println!("{} times, one after the other, the cluster whole in between:", options.rounds);
+    println!("{} times in this order, with a healthy cluster before each:", options.rounds);
     faults.iter().for_each(|fault| println!("{}", fault.help_line()));
-    println!("A table {TABLE} is made in the application's database, emptied, and filled. Nothing was changed now.");
+    println!("A run creates, empties and fills the table {TABLE} in the application's database. This dry run changed nothing.");
     Ok(Verdict::Passed)
 }
 
@@ -253,7 +253,7 @@ impl Demo {
         }
         println!("\n{}\n{}", summary_table(&self.report), self.report.summary());
         let memory = memory::agent_usage(&self.testbed, &pods).await.unwrap_or_else(|error| {
-            println!("Memory of the agents: not told: {error:#}");
+            println!("Memory of the agents: unavailable: {error:#}");
             BTreeMap::new()
         });
         let metrics = Metrics::new(&self.report, &memory);
@@ -282,7 +282,7 @@ impl Demo {
 
 fn round_summary(event: &EventReport, other_gaps: &[(f64, f64)]) -> String {
     let EventReport { kind, member, successor, gap_ms, verdict, .. } = event;
-    let transition = if member == successor { format!("{member} goes on") } else { format!("{member} -> {successor}") };
+    let transition = if member == successor { format!("{member} stays primary") } else { format!("{member} -> {successor}") };
     let mut longest: Vec<&(f64, f64)> = other_gaps.iter().collect();
     longest.sort_by(|a, b| b.1.total_cmp(&a.1));
     let rest = longest.len().saturating_sub(MAX_OTHER_GAPS);
@@ -300,7 +300,7 @@ impl RunDir {
     fn create() -> Result<Self> {
         let parent = std::env::var_os("REGENT_LOG_DIR").map_or_else(std::env::temp_dir, Into::into);
         let path = parent.join(format!("regent-kube-demo-{}", std::process::id()));
-        std::fs::create_dir_all(&path).with_context(|| format!("make the folder {}", path.display()))?;
+        std::fs::create_dir_all(&path).with_context(|| format!("create the folder {}", path.display()))?;
         Ok(Self { path, keep: true })
     }
 }

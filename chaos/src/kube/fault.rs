@@ -127,17 +127,17 @@ impl Fault {
             Self::PowerCut => "power cut of all members' nodes at once with all that is on them, and power on",
             Self::Drain => "the primary's node is drained, and uncordoned",
             Self::RollingUpdate => "the StatefulSet is restarted, the primary's pod as the last",
-            Self::Scale => "the StatefulSet is scaled to one pod, whose member is left alone, and back",
-            Self::ApiDown => "the API server is stopped for a while: nobody may be demoted",
+            Self::Scale => "the StatefulSet is scaled down to one pod, and up again",
+            Self::ApiDown => "the API server is stopped for a while: the primary must not be demoted",
             Self::ApiDownKill => "the API server is stopped, and the primary's server is killed",
             Self::WebhookDown => "the controller is scaled to 0, and the primary's pod is deleted",
-            Self::ChangeSettings => "the Database asks for another max_connections: every server starts anew",
-            Self::ChangeResources => "the Database asks for other processors and memory: every pod is made anew",
-            Self::NewVersion => "the Database asks for a patch release: the same image by a tag that ends in .99",
-            Self::RestartWindow => "the Database asks for another setting at a later hour, and then for now",
-            Self::GrowVolumes => "the Database asks for larger volumes, which the class refuses, and for the old ones",
-            Self::MoreMembers => "the Database asks for one member more, and for as many as before",
-            Self::Sleep => "the Database is put to sleep, and woken",
+            Self::ChangeSettings => "the Database changes max_connections: every server restarts",
+            Self::ChangeResources => "the Database changes CPU and memory: every pod is recreated",
+            Self::NewVersion => "the Database requests a patch release: the same image by a tag that ends in .99",
+            Self::RestartWindow => "the Database changes a parameter outside its maintenance window, which is then removed",
+            Self::GrowVolumes => "the Database requests larger volumes, which the class refuses, and then the old size",
+            Self::MoreMembers => "the Database adds one member, and removes it again",
+            Self::Sleep => "the Database is stopped and started again",
         }
     }
 }
@@ -179,7 +179,7 @@ impl FromStr for Fault {
         let known = || all().map(|fault| fault.to_string()).collect::<Vec<_>>().join(", ");
         all()
             .find(|fault| fault.to_string() == text)
-            .ok_or_else(|| format!("unknown fault '{text}': say all, or some of {}", known()))
+            .ok_or_else(|| format!("unknown fault '{text}': use all, or some of {}", known()))
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) struct Kubectl {
 impl Kubectl {
     pub(super) fn new(namespace: &str) -> Result<Self> {
         let kubeconfig = std::env::var_os("KUBECONFIG")
-            .context("KUBECONFIG is not set: start a Kubernetes by chaos/kube/up.sh and set what it prints")?;
+            .context("KUBECONFIG is not set: run chaos/kube/up.sh and export the value that it prints")?;
         Ok(Self { namespace: namespace.to_owned(), kubeconfig: kubeconfig.into() })
     }
 

@@ -30,7 +30,7 @@ impl Login {
             Some(user) => user.clone(),
             None => from_env(USER_VARS)
                 .await?
-                .context("the pod template names no account of an application: say --user and --password-file")?,
+                .context("the pod template names no account of an application: use --user and --password-file")?,
         };
         let password = match &options.password_file {
             Some(path) => {

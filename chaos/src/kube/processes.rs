@@ -97,8 +97,8 @@ impl DelayedKill {
     pub(super) async fn schedule(testbed: &Testbed, pod: &str, delay: Duration) -> Result<Self> {
         let timer = format!("(sleep {} && kill -9 $best) </dev/null >/dev/null 2>&1 &", delay.as_secs());
         let script = format!("{} {{ {timer} echo $!; }}", find_server(testbed.engine));
-        let text = exec_in_pod(testbed, pod, &script).await.with_context(|| format!("order a kill in {pod} by its own shell"))?;
-        let timer_pid = text.trim().parse().with_context(|| format!("read the number of the process that waits: '{text}'"))?;
+        let text = exec_in_pod(testbed, pod, &script).await.with_context(|| format!("schedule a kill in the shell of {pod}"))?;
+        let timer_pid = text.trim().parse().with_context(|| format!("parse the PID of the scheduled kill: '{text}'"))?;
         Ok(Self { timer_pid, due: Instant::now() + delay })
     }
 
@@ -107,10 +107,7 @@ impl DelayedKill {
         if Instant::now() >= self.due {
             return Ok(());
         }
-        exec_in_pod(testbed, pod, &format!("kill -9 {}", self.timer_pid))
-            .await
-            .map(drop)
-            .context("take back the kill that was ordered")
+        exec_in_pod(testbed, pod, &format!("kill -9 {}", self.timer_pid)).await.map(drop).context("cancel the scheduled kill")
     }
 }
 

@@ -30,14 +30,14 @@ impl Proxy {
     /// Listens on a private socket, because any client gets the permissions of the kubeconfig.
     pub(super) fn start() -> Result<Self> {
         let dir = std::env::temp_dir().join(format!("regent-kube-proxy-{}", std::process::id()));
-        DirBuilder::new().mode(0o700).create(&dir).with_context(|| format!("make the folder {}", dir.display()))?;
+        DirBuilder::new().mode(0o700).create(&dir).with_context(|| format!("create the folder {}", dir.display()))?;
         let mut command = Command::new("kubectl");
         command.arg("proxy").arg(format!("--unix-socket={}", dir.join(SOCKET_NAME).display()));
         let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
         let mut proxy = Self { child: child.context("start kubectl proxy")?, dir };
         let mut line = String::new();
         if let Some(output) = proxy.child.stdout.take() {
-            BufReader::new(output).read_line(&mut line).context("read what kubectl proxy says")?;
+            BufReader::new(output).read_line(&mut line).context("read the output of kubectl proxy")?;
         }
         if !line.starts_with(READY_PREFIX) {
             bail!("kubectl proxy does not listen: '{}'", line.trim());

@@ -64,7 +64,7 @@ impl Round<'_> {
         let injection = Injection::prepare(self.fault, self.testbed, &before.pods, &before.pod, self.options).await?;
         let result = stop.run_until_cancelled(self.inject_and_wait(&before, &injection)).await;
         // Revert the fault whatever state the cluster is in.
-        injection.revert().await.context("take the fault back")?;
+        injection.revert().await.context("revert the fault")?;
         result.context(INTERRUPTED)?
     }
 
@@ -81,7 +81,7 @@ impl Round<'_> {
             let result = self.testbed.kubectl.run_long(&args, WRITE_TIMEOUT).await;
             // A switchover may be rolled back because a member was slow, so only the last attempt must succeed.
             if attempt == MAX_SWITCHOVERS {
-                result.context("make the pod primary that a roll-out reaches last")?;
+                result.context("switch over to the pod that a rollout replaces last")?;
             }
             (pods, view) = self.testbed.wait_healthy(HEALTH_TIMEOUT, |_| None).await?;
         }
@@ -106,12 +106,7 @@ impl Round<'_> {
         let (_, healthy) = self.testbed.wait_healthy(HEALTH_TIMEOUT, |pods| pending_effect(self.fault, before, pods)).await?;
         self.measure(fault_ns, fault_at, before, &healthy);
         if self.fault.expected() == Expected::SameEpoch && healthy.epoch != before.view.epoch {
-            bail!(
-                "nobody should have been demoted, but {} follows {}: {:?}",
-                healthy.epoch,
-                before.view.epoch,
-                healthy.history.last()
-            );
+            bail!("expected no demotion, but {} follows {}: {:?}", healthy.epoch, before.view.epoch, healthy.history.last());
         }
         Ok(())
     }
@@ -141,7 +136,7 @@ impl Round<'_> {
                     // A slow reply is not a demotion. The epoch is compared again at the end.
                     match self.testbed.view(&before.pods).await {
                         Ok(view) if view.epoch != old || view.phase != Some(Phase::Serving) => {
-                            bail!("nobody should have been demoted, but {} is {:?}: {}", view.epoch, view.phase, view.status);
+                            bail!("expected no demotion, but {} is {:?}: {}", view.epoch, view.phase, view.status);
                         }
                         _ => tokio::time::sleep(POLL_INTERVAL).await,
                     }
@@ -192,12 +187,12 @@ fn pending_effect(fault: Fault, before: &Baseline, pods: &[Pod]) -> Option<Strin
             (!has_restarted(&before.pod, pods)).then(|| format!("no container of {} was started again", before.pod.name))
         }
         Fault::DeletePod | Fault::ForceDelete | Fault::LoseVolume | Fault::Drain | Fault::WebhookDown => {
-            (!is_recreated(&before.pod)).then(|| format!("{} was not made anew", before.pod.name))
+            (!is_recreated(&before.pod)).then(|| format!("{} was not recreated", before.pod.name))
         }
         Fault::Scale => {
             let is_first = |pod: &&Pod| pod.name.ends_with("-0");
             let old = before.pods.iter().find(|pod| !is_first(pod) && !is_recreated(pod));
-            old.map(|pod| format!("{} was not made anew", pod.name))
+            old.map(|pod| format!("{} was not recreated", pod.name))
         }
         Fault::PowerCut => {
             let old = before.pods.iter().find(|pod| !has_restarted(pod, pods));
@@ -210,7 +205,7 @@ fn pending_effect(fault: Fault, before: &Baseline, pods: &[Pod]) -> Option<Strin
         | Fault::RestartWindow
         | Fault::Sleep => {
             let old = before.pods.iter().find(|pod| !is_recreated(pod));
-            old.map(|pod| format!("{} was not made anew", pod.name))
+            old.map(|pod| format!("{} was not recreated", pod.name))
         }
     }
 }

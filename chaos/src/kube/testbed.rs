@@ -154,7 +154,7 @@ impl Testbed {
                 },
                 Err(error) => format!("{error:#}"),
             };
-            ensure_in_time!(Instant::now() < until, "waited {deadline:?} in vain for {what}: {last}");
+            ensure_in_time!(Instant::now() < until, "timed out after {deadline:?} waiting for {what}: {last}");
             sleep(AGENT_POLL_INTERVAL).await;
         }
     }
@@ -179,7 +179,7 @@ impl Testbed {
                 },
                 Err(error) => format!("{error:#}"),
             };
-            ensure_in_time!(Instant::now() < until, "waited {deadline:?} in vain for health: {last}");
+            ensure_in_time!(Instant::now() < until, "timed out after {deadline:?} waiting for health: {last}");
             sleep(POD_POLL_INTERVAL).await;
         }
     }

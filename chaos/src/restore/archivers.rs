@@ -30,7 +30,7 @@ impl Repository {
             Some(url) => url.to_owned(),
             None => {
                 let dir = cluster.base_dir().join("store");
-                fs::create_dir(&dir).context("make the store")?;
+                fs::create_dir(&dir).context("create the backup repository")?;
                 format!("file://{}", dir.display())
             }
         };
@@ -65,7 +65,7 @@ impl Archivers {
     pub(super) fn cpu_time(&self) -> Result<Duration> {
         let mut ticks = 0;
         for (_, child) in &self.0 {
-            let stat = fs::read_to_string(format!("/proc/{}/stat", child.id())).context("a process of the archive has ended")?;
+            let stat = fs::read_to_string(format!("/proc/{}/stat", child.id())).context("an archiver has exited")?;
             // After the process name, the state is field 1, and user and system time are fields 12 and 13.
             let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields).split_whitespace();
             ticks += fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum::<u64>();

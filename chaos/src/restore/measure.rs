@@ -70,7 +70,7 @@ async fn measure(cluster: &Cluster, options: &Options) -> Result<()> {
 
     let started = Instant::now();
     regent(cluster, &settings, &["restore", "--dry-run", "--latest"]).await?;
-    println!("{:.2} s for the answer to a wish", started.elapsed().as_secs_f64());
+    println!("{:.2} s to plan a restore", started.elapsed().as_secs_f64());
 
     wait_archiver_idle(cluster).await?;
     let record = Arc::new(Record::create(cluster.base_dir().join("acknowledgements"))?);
@@ -82,7 +82,7 @@ async fn measure(cluster: &Cluster, options: &Options) -> Result<()> {
         record.totals().acked as f64 / started.elapsed().as_secs_f64()
     });
     let upload_rate = stored_bytes(cluster).await?.saturating_sub(bytes_before) as f64 / started.elapsed().as_secs_f64();
-    println!("{:.0} KiB/s to the store: {:.3} % of a line of 1 Gbit/s", upload_rate / 1024.0, upload_rate * 8.0 / 1e7);
+    println!("{:.0} KiB/s to the repository: {:.3} % of a 1 Gbit/s link", upload_rate / 1024.0, upload_rate * 8.0 / 1e7);
 
     wait_for_worst_case(cluster).await?;
     cluster.power_cycle_all(DOWNTIME)?;
@@ -98,7 +98,7 @@ async fn measure(cluster: &Cluster, options: &Options) -> Result<()> {
     println!("{:.1} s for the whole restore", started.elapsed().as_secs_f64());
     let elapsed = step_seconds(&output, "downloading the backup").context(output)?;
     let speed = time_copy(&scratch.data_dir())? / elapsed;
-    println!("{elapsed:.1} s to bring the backup back: {speed:.2} of the speed of `cp`");
+    println!("{elapsed:.1} s to restore the base backup: {speed:.2} of the speed of `cp`");
     let rows = scratch.rows().await?;
     let (mut last_acked, mut last_restored) = (0, 0);
     for attempt in record.attempts()? {
@@ -114,7 +114,7 @@ async fn measure(cluster: &Cluster, options: &Options) -> Result<()> {
 
 async fn backup_status(cluster: &Cluster) -> Result<BackupStatus> {
     let (_, body) = cluster.get(cluster.primary().await?, "/backups").await?;
-    serde_json::from_slice(&body).context("read how the backups are")
+    serde_json::from_slice(&body).context("read the backup status")
 }
 
 async fn stored_bytes(cluster: &Cluster) -> Result<u64> {
@@ -131,7 +131,7 @@ async fn wait_archiver_idle(cluster: &Cluster) -> Result<()> {
         if is_stable && !status.bases.is_empty() && status.doing.is_empty() {
             return Ok(());
         }
-        ensure_in_time!(Instant::now() < deadline, "the store does not come to rest");
+        ensure_in_time!(Instant::now() < deadline, "the repository keeps changing");
         sleep(Duration::from_secs(UPLOAD_INTERVAL_S + 1)).await;
     }
 }
@@ -140,10 +140,10 @@ async fn wait_archiver_idle(cluster: &Cluster) -> Result<()> {
 async fn wait_for_worst_case(cluster: &Cluster) -> Result<()> {
     let (before, deadline) = (backup_status(cluster).await?.stored_ms, Instant::now() + BACKUP_TIMEOUT);
     while backup_status(cluster).await?.stored_ms == before {
-        ensure_in_time!(Instant::now() < deadline, "no log is stored for {BACKUP_TIMEOUT:?}");
+        ensure_in_time!(Instant::now() < deadline, "no WAL or binlog was archived for {BACKUP_TIMEOUT:?}");
         sleep(Duration::from_millis(20)).await;
     }
-    let stored = Duration::from_millis(backup_status(cluster).await?.stored_ms.context("an instant")?);
+    let stored = Duration::from_millis(backup_status(cluster).await?.stored_ms.context("a recovery target")?);
     let age = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH + stored).unwrap_or_default();
     sleep(BEFORE_NEXT_UPLOAD.saturating_sub(age)).await;
     Ok(())

@@ -69,7 +69,7 @@ impl Scenario {
     /// Checks that the restore was cancelled, and that the cluster has its previous data.
     pub(super) async fn check_cancelled(&self) -> Result<()> {
         let message = self.wait_restored().await.err().map(|error| error.to_string()).unwrap_or_default();
-        ensure!(message.contains("cancelled"), "the restore ended otherwise: {message:?}");
+        ensure!(message.contains("cancelled"), "unexpected outcome of the restore: {message:?}");
         self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         self.check_copy_readable().await
     }

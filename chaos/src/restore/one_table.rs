@@ -21,7 +21,7 @@ impl Scenario {
         self.regent(primary, &args).await?;
         self.check_copy_readable().await?;
         verify::check_rows(&self.record, &self.rows(&self.copy_name()).await?, target_ns)?;
-        log_step("the table is beside the others, with every row of that instant", started);
+        log_step("restored the table as a copy, with every row of the recovery target", started);
         ensure!(self.regent(primary, &args).await.is_err(), "a copy was replaced");
 
         let file = self.cluster.base_dir().join("table.sql");
@@ -33,7 +33,7 @@ impl Scenario {
         let schema = if self.cluster.engine() == EngineKind::Postgres { "public" } else { "app" };
         self.regent(primary, &[&args[..], &["--as", schema]].concat()).await?;
         verify::check_rows(&self.record, &self.rows(TABLE).await?, target_ns)?;
-        log_step("and where it was", started);
+        log_step("restored the table to its original location", started);
         Ok(())
     }
 

@@ -20,7 +20,7 @@ impl Scenario {
         let plan = self.ctl(&["restore", target, "--dry-run"]).await?;
         ensure!(plan.contains("dry run"), "{plan}");
         ensure_in_time!(started.elapsed().as_secs_f64() < DRY_RUN_MAX_S, "the dry run took {:?}", started.elapsed());
-        log_step("answered what would be restored", started);
+        log_step("planned the restore", started);
         let requested_at = Instant::now();
         if let Some(outage) = self.options.lose {
             let (restorer, name) = self.pick_restorer().await?;
@@ -28,7 +28,7 @@ impl Scenario {
             self.kill_during_swap(restorer, outage).await?;
             if outage == Outage::Long {
                 self.check_cancelled().await?;
-                log_step("called off: the data are those of before", requested_at);
+                log_step("cancelled: the data is unchanged", requested_at);
                 return Ok(());
             }
         } else {
@@ -43,9 +43,9 @@ impl Scenario {
         self.wait_restored().await?;
         log_step("restored", requested_at);
         self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
-        log_step("all members whole again", requested_at);
+        log_step("all members healthy again", requested_at);
         verify::check_members(&self.targets, &self.record, target_ns).await?;
-        ensure!(self.ctl(&["restore", "--latest", "--yes"]).await.is_err(), "what is kept was written over");
+        ensure!(self.ctl(&["restore", "--latest", "--yes"]).await.is_err(), "the pre-restore data was overwritten");
 
         let writers = Workload::start(&self.targets, &self.record, Load::light())?;
         sleep(WRITE_PERIOD).await;
@@ -55,7 +55,7 @@ impl Scenario {
             println!("{}", self.ctl(&["restore", "--undo", "--yes"]).await?);
             self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
             self.check_copy_readable().await?;
-            log_step("taken back: the data are those of before", started);
+            log_step("undone: the pre-restore data is back", started);
         }
         println!("{}", self.ctl(&["restore", "--done", "--yes"]).await?);
         // The new data incarnation must get its own backups.

@@ -139,10 +139,10 @@ async fn run_rounds(cluster: &Cluster, rounds: usize, seed: u64, problems: &mut 
         cluster.wait_healthy(HEALTH_TIMEOUT).await?;
     }
     match soak.check_archive_gap(&mut archivers, &targets).await {
-        Ok(summary) => println!("     the server removed log that was not stored: {summary}"),
+        Ok(summary) => println!("     WAL or binlog purged before it was archived: {summary}"),
         Err(error) => {
             problems.push(Verdict::of_error(&error));
-            println!("     the server removed log that was not stored: FAILED: {error:#}");
+            println!("     WAL or binlog purged before it was archived: FAILED: {error:#}");
         }
     }
     writers.stop().await
@@ -225,7 +225,7 @@ impl Soak<'_> {
         let (now, target_ns) = (Timestamp::now(), self.record.now_ns());
         let age: SignedDuration = now.duration_since(at);
         let target_ns = i128::from(target_ns) - age.as_nanos();
-        let target_ns = u64::try_from(target_ns).context("an instant before the first write")?;
+        let target_ns = u64::try_from(target_ns).context("a recovery target before the first write")?;
         let target = at.to_string();
         self.wait_for_plan(&format!("--at={target}"), "dry run").await?;
         let started = Instant::now();

@@ -60,7 +60,7 @@ pub(super) fn check_rows(record: &Record, rows: &BTreeSet<u64>, target_ns: u64) 
     };
     let Discrepancies { lost, phantom: late, .. } = &diff;
     ensure!(lost.is_empty(), "{} acknowledged rows are LOST ({})", lost.len(), describe(lost));
-    ensure!(late.is_empty(), "{} rows are from after the instant ({})", late.len(), describe(late));
+    ensure!(late.is_empty(), "{} rows are from after the recovery target ({})", late.len(), describe(late));
     Ok(())
 }
 

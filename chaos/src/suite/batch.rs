@@ -34,7 +34,7 @@ pub(super) async fn all_lost(round: &mut Round<'_>) -> Result<()> {
 /// Leaves a transaction open, such that any recovery starts after its savepoints.
 async fn open_transaction(round: &Round<'_>, primary: MemberId) -> Result<Session> {
     let mut job = round.session(primary).await?;
-    job.execute("CREATE TABLE IF NOT EXISTS batch (n int PRIMARY KEY)".to_owned()).await.context("make a table")?;
+    job.execute("CREATE TABLE IF NOT EXISTS batch (n int PRIMARY KEY)".to_owned()).await.context("create a table")?;
     job.execute("BEGIN".to_owned()).await.context("begin a transaction")?;
     for step in 0..SAVEPOINTS {
         job.execute(format!("SAVEPOINT s{step}")).await.context("begin a step")?;

@@ -76,7 +76,7 @@ async fn send_to_any(cluster: &Cluster, method: Method, path: &str, body: &str) 
             }
         }
     }
-    Err(last_error.context(format!("no agent took the order {path}")))
+    Err(last_error.context(format!("no agent accepted the request {path}")))
 }
 
 async fn send(member: &Member, method: Method, path: &str, token: &str, body: &str) -> Result<()> {

@@ -23,7 +23,7 @@ pub(super) async fn candidate_killed(round: &mut Round<'_>) -> Result<()> {
         {
             break candidate;
         }
-        ensure_in_time!(Instant::now() < deadline, "nobody was appointed after the primary's server was killed");
+        ensure_in_time!(Instant::now() < deadline, "no member was promoted after the primary's server was killed");
         sleep(Duration::from_millis(1)).await;
     };
     // A promotion takes about 20 ms, followed by cleanup.

@@ -84,7 +84,10 @@ pub(super) async fn primary_terminated(round: &mut Round<'_>, part: Component) -
     round.mark_fault(primary, signalled.at);
     let view = round.wait_failover(primary).await?;
     let reason = view.history.iter().find(|entry| entry.epoch > round.before.epoch).map(|entry| entry.reason);
-    ensure!(reason == Some(PromotionReason::Switchover), "{primary} should have handed over; appointed by {reason:?}");
+    ensure!(
+        reason == Some(PromotionReason::Switchover),
+        "{primary} should have switched over; the promotion's reason is {reason:?}"
+    );
     let deadline = Instant::now() + EXIT_TIMEOUT;
     while round.cluster.start_count(primary, part)? == starts {
         ensure_in_time!(

@@ -24,7 +24,7 @@ pub(super) async fn evicted_then_killed(round: &mut Round<'_>) -> Result<()> {
     let view = round.cluster.wait_served_after(round.before.epoch, round.cluster.failover_timeout()).await;
     let resumed = round.wait_for_write(Duration::from_secs(10)).await;
     round.cluster.start_member(stopped)?;
-    ensure!(view?.primary != Some(stopped), "{stopped} was appointed, which lacks what was written without it");
+    ensure!(view?.primary != Some(stopped), "{stopped} was promoted although it lacks writes");
     resumed.map(drop)
 }
 
@@ -87,7 +87,7 @@ pub(super) async fn majority_lost(round: &mut Round<'_>) -> Result<()> {
         round.cluster.start_member(*replica)?;
     }
     no_writes?;
-    ensure!(epoch.unwrap_or(round.before.epoch) == round.before.epoch, "somebody was appointed without a majority");
+    ensure!(epoch.unwrap_or(round.before.epoch) == round.before.epoch, "a member was promoted without a majority");
     round.wait_for_write(round.cluster.failover_timeout()).await.map(drop)
 }
 

@@ -141,7 +141,7 @@ impl<'a> Round<'a> {
         let from = self.record.now_ns();
         sleep(duration).await;
         if let Some(ack) = self.record.last_ack().filter(|ack| ack.at_ns > from) {
-            bail!("m{} acknowledged a write at a time when nobody may", ack.member);
+            bail!("m{} acknowledged a write while no member was allowed to", ack.member);
         }
         Ok(())
     }
@@ -171,7 +171,11 @@ impl<'a> Round<'a> {
     async fn wait_until(&self, what: &str, timeout: Duration, mut done: impl FnMut(&Self) -> bool) -> Result<()> {
         let deadline = Instant::now() + timeout;
         while !done(self) {
-            ensure_in_time!(Instant::now() < deadline, "waited {timeout:?} in vain for {what}: {:?}", self.record.totals());
+            ensure_in_time!(
+                Instant::now() < deadline,
+                "timed out after {timeout:?} waiting for {what}: {:?}",
+                self.record.totals()
+            );
             sleep(POLL_INTERVAL).await;
         }
         Ok(())

@@ -68,7 +68,7 @@ async fn ensure_no_stale_view(cluster: &Cluster, reported: &ClusterView) -> Resu
     let fetches: Vec<_> = cluster.members().iter().map(|member| fetch(member.id)).collect();
     for (id, view) in join_all(fetches).await.into_iter().flatten() {
         let is_older = view.epoch < reported.epoch || (view.epoch == reported.epoch && view.phase == Some(Phase::Appointed));
-        ensure!(!is_older, "{} was told to be served, and then {id} shows {} as {:?}", reported.epoch, view.epoch, view.phase);
+        ensure!(!is_older, "{} was reported as serving, but then {id} shows {} as {:?}", reported.epoch, view.epoch, view.phase);
     }
     Ok(())
 }

@@ -29,7 +29,7 @@ pub(super) async fn wait_required(cluster: &Cluster, primary: MemberId) -> Resul
             (Some(error), None) if is_access_denied(error) => return Ok(started.elapsed()),
             _ => ensure!(
                 started.elapsed() < CHANGE_TIMEOUT,
-                "{primary} lets members in without TLS: {refusal:?}, warning {warning:?}"
+                "{primary} accepts members without TLS: {refusal:?}, warning {warning:?}"
             ),
         }
         sleep(POLL_INTERVAL).await;
@@ -40,7 +40,7 @@ pub(super) async fn wait_required(cluster: &Cluster, primary: MemberId) -> Resul
 pub(super) async fn wait_optional(cluster: &Cluster, primary: MemberId) -> Result<Duration> {
     let started = Instant::now();
     while let Some(error) = try_plain_login(cluster, primary).await? {
-        ensure_in_time!(started.elapsed() < CHANGE_TIMEOUT, "{primary} shuts older agents out: {error}");
+        ensure_in_time!(started.elapsed() < CHANGE_TIMEOUT, "{primary} refuses older agents: {error}");
         sleep(POLL_INTERVAL).await;
     }
     Ok(started.elapsed())

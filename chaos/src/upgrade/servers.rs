@@ -35,7 +35,7 @@ impl Upgrade {
         let view = self.cluster.wait_healthy(BOOTSTRAP_TIMEOUT).await?;
         self.verifier.record_promotions(&view, &mut self.report);
         prepare_table(&self.targets, TABLE_TIMEOUT).await?;
-        self.create_routine().await.context("make a function")?;
+        self.create_routine().await.context("create a function")?;
         let writers = Workload::start(&self.targets, &self.record, Load::light())?;
         let steps = self.upgrade_servers(older, newer).await;
         let stopped = writers.stop().await;
@@ -85,7 +85,7 @@ impl Upgrade {
             .wait_until(&format!("a copy for {id}, whose server is the older one again"), HEALTH_TIMEOUT, recloned)
             .await?;
         let after = self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
-        self.finish_step("server taken back", id, &after, at, at_ns).await?;
+        self.finish_step("server rolled back", id, &after, at, at_ns).await?;
         self.upgrade_server(id, older, newer, &after).await
     }
 

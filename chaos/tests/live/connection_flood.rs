@@ -125,12 +125,12 @@ async fn survives_flood(cluster: &Cluster, record: Arc<Record>) -> Result<()> {
         let forwarded = router_metric(cluster, member.id, "regent_router_connections{", "read_write").await?;
         ensure!(forwarded < MAX_FORWARDED, "{forwarded} connections reach the server by the router of {}", member.name);
         let evicted = router_metric(cluster, member.id, "regent_router_refused_connections_total{", "silent").await?;
-        ensure!(cluster.engine() == EngineKind::Postgres || evicted > 0.0, "nobody gave way at the router of {}", member.name);
+        ensure!(cluster.engine() == EngineKind::Postgres || evicted > 0.0, "the router of {} evicted no connection", member.name);
     }
     for member in cluster.members() {
         peak_memory = peak_memory.max(metric(cluster, member.id, "process_resident_memory_bytes").await?);
     }
-    ensure!(metric(cluster, primary, "regent_api_connections_sent_away_total").await? > 0.0, "nobody gave way");
+    ensure!(metric(cluster, primary, "regent_api_connections_sent_away_total").await? > 0.0, "the API evicted no connection");
     let after = cluster.view().await?;
     ensure!(after.epoch == before.epoch, "the flood cost the primary its lease: {}", after.status);
     let now = record.now_ns();
@@ -167,5 +167,5 @@ async fn survives_flood(cluster: &Cluster, record: Arc<Record>) -> Result<()> {
 fn unprivileged_agents_keep_lease_under_10000_idle_connections() {
     let cluster =
         |engine: EngineKind| Cluster::builder(engine).profile(Profile::Default).unprivileged(common::supports("--agent"));
-    scenario::on_each_engine("live doors", cluster, scenario::recorded(survives_flood));
+    scenario::on_each_engine("live connection flood", cluster, scenario::recorded(survives_flood));
 }

@@ -76,7 +76,7 @@ async fn rotate_credentials(cluster: &Cluster, record: Arc<Record>) -> Result<()
     let gap = acks.windows(2).map(|pair| pair[1].at_ns - pair[0].at_ns).max().unwrap_or(u64::MAX) / 1_000_000;
     workload.stop().await?;
     let after = cluster.wait_healthy(cluster.failover_timeout()).await?;
-    ensure!((after.epoch, after.primary) == (before.epoch, before.primary), "somebody took over: {:?}", after.history.last());
+    ensure!((after.epoch, after.primary) == (before.epoch, before.primary), "the primary changed: {:?}", after.history.last());
     for rows in verify(&targets, &record, &[1, 2, 3], 0, Duration::from_secs(120)).await? {
         rows.ensure_intact()?;
     }
@@ -140,10 +140,10 @@ async fn check_join_refused(cluster: &Cluster, removed: MemberId) -> Result<()> 
                 }
                 // Only the leader can answer, and it may have just been elected.
                 None | Some((_, Err(_) | Ok(PeerReply::Join(JoinReply::NotYet(_))))) => {}
-                Some((_, Ok(reply))) => bail!("the certificate of a removed member takes somebody in: {reply:?}"),
+                Some((_, Ok(reply))) => bail!("a join with a removed member's certificate succeeded: {reply:?}"),
             }
         }
-        ensure_in_time!(Instant::now() < deadline, "nobody says what becomes of the question to be taken in");
+        ensure_in_time!(Instant::now() < deadline, "the join request got no reply");
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
 }
@@ -183,7 +183,7 @@ async fn rotate_ca(cluster: &Cluster) -> Result<()> {
         let first = cas.next();
         view.members.len() == 3 && first.as_ref().is_some_and(|first| first.len() == 1) && cas.all(|other| Some(other) == first)
     };
-    cluster.wait_until("all members to believe the new CA alone", RELOAD_TIMEOUT, one_ca).await?;
+    cluster.wait_until("all members to trust only the new CA", RELOAD_TIMEOUT, one_ca).await?;
     cluster.wait_healthy(cluster.failover_timeout()).await?;
     let output = try_stolen()?;
     ensure!(!output.status.success(), "the old CA's certificate still changes the cluster");
@@ -246,7 +246,7 @@ async fn rotate_passwords(cluster: &Cluster, targets: &Targets) -> Result<()> {
 #[test]
 fn every_key_is_rotated_while_clients_write() {
     let cluster = |engine| Cluster::builder(engine).profile(Profile::Default);
-    scenario::on_each_engine("live keys", cluster, scenario::recorded(rotate_credentials));
+    scenario::on_each_engine("live credentials", cluster, scenario::recorded(rotate_credentials));
 }
 
 #[test]
@@ -265,7 +265,7 @@ async fn foreign_server_at_member_address(cluster: &Cluster) -> Result<()> {
 #[test]
 fn foreign_server_at_member_address_receives_no_user_name() {
     let cluster = |engine| Cluster::builder(engine).profile(Profile::Default);
-    scenario::on_each_engine("live stranger", cluster, foreign_server_at_member_address);
+    scenario::on_each_engine("live foreign server", cluster, foreign_server_at_member_address);
 }
 
 async fn faulty_member(cluster: &Cluster) -> Result<()> {

@@ -55,7 +55,7 @@ impl ChaosCli {
         kill_process(pid, Signal::INT).expect("interrupt it");
         let mut status = None;
         wait_for("its end", || {
-            status = self.child.try_wait().expect("look at it");
+            status = self.child.try_wait().expect("inspect it");
             status.is_some()
         });
         status.expect("a status")

@@ -64,7 +64,7 @@ async fn change_membership(cluster: &Cluster, record: Arc<Record>) -> Result<()>
     let name = view.members.iter().find(|member| member.id == MemberId(4)).map(|member| member.name.clone());
     ensure!(name.as_deref() == Some(cluster.member(lost)?.name.as_str()), "m4 is {name:?}");
     tokio::time::sleep(WRITE_PERIOD).await;
-    ensure!(record.totals().acked > before, "nobody could write while a member was replaced");
+    ensure!(record.totals().acked > before, "no client could write while a member was replaced");
     workload.stop().await?;
     for rows in verify(&targets, &record, &[1, 2, 3], 0, Duration::from_secs(120)).await? {
         rows.ensure_intact()?;
@@ -107,7 +107,7 @@ async fn recover_from_quorum_loss(cluster: &Cluster, targets: &Arc<Targets>, rec
     cluster.wait_until("three members after the loss of two", CHANGE_TIMEOUT, rejoined).await?;
     tokio::time::sleep(WRITE_PERIOD).await;
     workload.stop().await?;
-    ensure!(record.totals().acked > acked_degraded, "nobody can write once new members have joined");
+    ensure!(record.totals().acked > acked_degraded, "no client can write once new members have joined");
     for rows in verify(targets, record, &[1, 2, 3], 0, Duration::from_secs(120)).await? {
         rows.ensure_intact()?;
     }
@@ -125,7 +125,7 @@ async fn scale_to_one(cluster: &Cluster, targets: &Arc<Targets>, record: &Arc<Re
     cluster.wait_until(&format!("{primary} to be alone"), CHANGE_TIMEOUT, is_single).await?;
     let before = record.totals().acked;
     tokio::time::sleep(WRITE_PERIOD).await;
-    ensure!(record.totals().acked > before, "nobody can write once {primary} is alone");
+    ensure!(record.totals().acked > before, "no client can write once {primary} is alone");
     workload.stop().await
 }
 

@@ -158,11 +158,11 @@ async fn monitor_failover(cluster: &Cluster) -> Result<()> {
     let primary_log = log(served.primary.context("a primary")?).context("its log")?;
     ensure!(log_contains(&primary_log, entry.epoch, "Promote"), "{} has no line of {}", primary_log.display(), entry.epoch);
     let is_logged = cluster.logs().iter().any(|path| log_contains(path, entry.epoch, "promoting"));
-    ensure!(is_logged, "no log tells who was appointed in {}", entry.epoch);
+    ensure!(is_logged, "no log names the member promoted in {}", entry.epoch);
     Ok(())
 }
 
 #[test]
 fn haproxy_metrics_and_json_logs_reflect_cluster_state() {
-    scenario::on_each_engine("live watched", |engine| Cluster::builder(engine).json_logs(true), monitor_failover);
+    scenario::on_each_engine("live monitoring", |engine| Cluster::builder(engine).json_logs(true), monitor_failover);
 }

@@ -309,7 +309,7 @@ impl Harness {
         self.cluster.stop_member(primary)?;
         drop(loops);
         let refused = |view: &ClusterView| view.status.contains("no member can be promoted: degraded");
-        let view = self.cluster.wait_until("why nobody is appointed", STATUS_TIMEOUT, refused).await?;
+        let view = self.cluster.wait_until("why no member is promoted", STATUS_TIMEOUT, refused).await?;
         println!("  {}", view.status);
         force_failover(&self.cluster).await?;
         let served = self.cluster.wait_served_after(before.epoch, STATUS_TIMEOUT).await;
@@ -407,7 +407,7 @@ async fn create_foreign_data(engine: EngineKind, to: &Path) -> Result<()> {
 
 async fn run_faults(engine: EngineKind, data_root: &Path, previous: Option<(EngineKind, PathBuf)>) -> Result<()> {
     let foreign = data_root.join(engine.as_str());
-    create_foreign_data(engine, &foreign).await.context("make another cluster's data")?;
+    create_foreign_data(engine, &foreign).await.context("create another cluster's data")?;
     let cluster = Cluster::builder(engine).small_volume(SMALL_DISK, VOLUME_MIB).start().await?;
     let outcome = async {
         cluster.wait_healthy(HEALTH_TIMEOUT).await?;

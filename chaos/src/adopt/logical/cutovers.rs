@@ -55,7 +55,7 @@ impl Scenario<'_> {
             cutover.wait()?;
             self.cluster.wait_served_after(view.epoch, HEALTH_TIMEOUT).await?;
             let mut is_done = false;
-            wait_for("one of both takes writes", async || {
+            wait_for("the source or the cluster accepts writes", async || {
                 let plan = regentctl(self.cluster, &["take-over", "--dry-run"])?;
                 is_done = regent_core::Reason::NotAStandby.is_in(&output_text(&plan));
                 ensure!(is_done || plan.status.success(), "{}", output_text(&plan));
@@ -63,27 +63,30 @@ impl Scenario<'_> {
             })
             .await?;
             if is_done {
-                return Ok(format!("taken over at attempt {attempt}, with the primary killed in each"));
+                return Ok(format!("cut over at attempt {attempt}, with the primary killed in each"));
             }
         }
-        anyhow::bail!("no take-over succeeded, though the last ones had seconds before the primary was killed")
+        anyhow::bail!("no cutover succeeded, though the last ones had seconds before the primary was killed")
     }
 
     /// `--lost` must be refused while the source is reachable. A lost source that returns must be fenced.
     pub(super) async fn lose_source(&mut self, writers: &Writers) -> Result<()> {
         let args = ["take-over", "--lost", "--yes"];
-        ensure!(!regentctl(self.cluster, &args)?.status.success(), "a server that answers was given up");
+        ensure!(!regentctl(self.cluster, &args)?.status.success(), "a reachable server was abandoned");
         self.old.kill();
-        wait_for("a take-over without it", async || Ok(regentctl(self.cluster, &args)?.status.success())).await?;
+        wait_for("a cutover without it", async || Ok(regentctl(self.cluster, &args)?.status.success())).await?;
         let insert = "INSERT INTO moved VALUES (0, 0) RETURNING (id > (SELECT max(id) FROM moved))::text";
-        ensure!(Connector::application(self.cluster, self.router()).query(insert).await? == ["true"], "a number was given twice");
+        ensure!(
+            Connector::application(self.cluster, self.router()).query(insert).await? == ["true"],
+            "a sequence value was issued twice"
+        );
         writers.wait_progress().await.context("after the loss")?;
         // The cluster may fence the server before the startup check can connect.
         let _maybe_fenced = tokio::time::timeout(Duration::from_secs(10), self.old.start()).await;
 
         wait_for("the end of its writes", async || self.is_source_fenced().await).await?;
         self.check_cleaned_up().await?;
-        self.log("the old server was given up once it was gone, and was closed when it came back");
+        self.log("the unreachable old server was abandoned, and was fenced when it returned");
         Ok(())
     }
 }

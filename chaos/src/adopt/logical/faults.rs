@@ -57,7 +57,7 @@ impl Scenario<'_> {
             writers.wait_progress().await.with_context(|| format!("after {fault:?}"))?;
             let lag = self.wait_caught_up().await.with_context(|| format!("after {fault:?}"))?;
             let recopies = matches!(fault, Fault::ColumnAdded | Fault::SlotAdvanced);
-            ensure!((self.subscriptions().await? != before) == recopies, "after {fault:?}, copied anew: {}", !recopies);
+            ensure!((self.subscriptions().await? != before) == recopies, "after {fault:?}, recloned: {}", !recopies);
             self.check_all_rows().await.with_context(|| format!("after {fault:?}"))?;
             self.log(&format!("{round}: {fault:?}; {lag}"));
         }
@@ -140,7 +140,7 @@ impl Scenario<'_> {
         let login = self.login;
         session.run(&format!("ALTER ROLE \"{login}\" NOLOGIN")).await?;
         let skip = format!("SELECT pg_replication_slot_advance(slot_name, pg_current_wal_lsn()) {slot}");
-        wait_for("a slot that nobody reads", async || {
+        wait_for("an inactive slot", async || {
             session.run(&format!("SELECT pg_terminate_backend(active_pid) {slot}")).await?;
             session.run("INSERT INTO moved VALUES (0, nextval('moved_id_seq')); DELETE FROM moved WHERE writer = 0").await?;
             session.run(&skip).await.map(|()| true)
@@ -148,7 +148,7 @@ impl Scenario<'_> {
         .await?;
         session.run(&format!("ALTER ROLE \"{login}\" LOGIN")).await?;
         let cutover = regentctl(self.cluster, &["take-over", "--yes"])?;
-        ensure!(!cutover.status.success(), "a copy with a gap has taken over");
+        ensure!(!cutover.status.success(), "a cutover succeeded although the copy has a gap");
         Ok(())
     }
 }

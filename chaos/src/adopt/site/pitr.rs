@@ -24,10 +24,10 @@ pub(super) async fn restore(active: &Cluster, standby: &Cluster, log: &impl Fn(&
         if plan.contains("MiB, verified") {
             break;
         }
-        ensure_in_time!(Instant::now() < deadline, "the site that serves has no backup that was verified: {plan}");
+        ensure_in_time!(Instant::now() < deadline, "the primary site has no verified backup: {plan}");
         sleep(POLL_INTERVAL).await;
     }
-    log("the site that serves has a backup");
+    log("the primary site has a backup");
     insert_row(active, 2001).await?;
     // A whole second, so that timestamps without fractions agree on the recovery target.
     let target = Timestamp::from_second(Timestamp::now().as_second() + 1)?;
@@ -40,11 +40,13 @@ pub(super) async fn restore(active: &Cluster, standby: &Cluster, log: &impl Fn(&
     active.wait_healthy(HEALTH_TIMEOUT).await.context("the restored site")?;
     insert_row(active, 2003).await?;
     wait_same_rows(active, standby).await.context("after the restore")?;
-    standby.wait_until("the other site follows on", HEALTH_TIMEOUT, |view| replicates(view, standby.databases().count())).await?;
+    standby
+        .wait_until("the other site keeps replicating", HEALTH_TIMEOUT, |view| replicates(view, standby.databases().count()))
+        .await?;
     let rows = Connector::application(active, routers(active)[0]);
     let rows = rows.query("SELECT DISTINCT writer FROM moved WHERE writer > 2000 ORDER BY writer").await?;
     ensure!(rows == ["2001", "2003"], "the restored site has {rows:?}");
-    ensure!(count_clones(standby) >= copies + standby.databases().count(), "a member of the other site was not copied anew");
-    log("the site that serves was restored to an earlier instant, and the other one has copied it");
+    ensure!(count_clones(standby) >= copies + standby.databases().count(), "a member of the other site was not recloned");
+    log("the primary site was restored to an earlier time, and the standby recloned");
     Ok(())
 }

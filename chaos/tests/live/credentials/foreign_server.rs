@@ -111,11 +111,11 @@ pub(crate) async fn check_no_credentials_leak(cluster: &Cluster) -> Result<()> {
     let foreign = ForeignServer::start(cluster, cluster.member(primary)?.database_address().parse()?)?;
     let deadline = Instant::now() + ATTEMPTS_TIMEOUT;
     while foreign.failed_connections() < MIN_ATTEMPTS {
-        ensure_in_time!(Instant::now() < deadline, "nobody came to the stopped member's address: {}", foreign.log());
+        ensure_in_time!(Instant::now() < deadline, "nothing connected to the stopped member's address: {}", foreign.log());
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     let log = foreign.log();
     let leaked: Vec<&str> = log.lines().filter(|line| line.contains("regent_m")).collect();
-    ensure!(leaked.is_empty(), "a server that is nobody's was told who comes: {}", leaked.join("\n"));
+    ensure!(leaked.is_empty(), "a foreign server received a user name: {}", leaked.join("\n"));
     Ok(())
 }
