@@ -1,7 +1,5 @@
 //! Control socket security: only the agent can send requests, and no process can impersonate the supervisor.
 
-#![allow(clippy::disallowed_methods)]
-
 use std::fs;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;

@@ -1,7 +1,5 @@
 //! The dead-man's switch and the process tree, with real processes.
 
-#![allow(clippy::disallowed_methods, clippy::unwrap_used)]
-
 use std::io::Write;
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;

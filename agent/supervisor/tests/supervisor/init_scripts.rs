@@ -1,7 +1,5 @@
 //! Tests the init script runner, with fake clients that record their input.
 
-#![allow(clippy::disallowed_methods)]
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;

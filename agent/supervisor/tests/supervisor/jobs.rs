@@ -1,7 +1,5 @@
 //! Jobs on the data directory, and real servers in a chroot.
 
-#![allow(clippy::disallowed_methods, clippy::unwrap_used)]
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

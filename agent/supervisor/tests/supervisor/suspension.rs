@@ -1,7 +1,5 @@
 //! Fencing by suspension, with real processes.
 
-#![allow(clippy::disallowed_methods, clippy::unwrap_used)]
-
 use std::time::Duration;
 
 use regent_supervisor::protocol::{Expiry, Rpc, RpcReply, StopMode};
