@@ -67,7 +67,7 @@ async fn replica_restarted_during_overflow_streams_and_opens_after_the_commit() 
     .await;
     replica.engine.status(Duration::from_secs(1)).await.expect_err("the transaction is still open");
 
-    primary.engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("no transaction is left to wait for");
+    primary.engine.set_rule(&SyncRule::none(), TIMEOUT).await.expect("disable synchronous replication");
     sqlx::raw_sql("COMMIT").execute(&mut job).await.expect("the job's end");
     checkpoint(primary.port).await;
     replica.host.wait_ready(&replica.engine).await;
