@@ -20,7 +20,7 @@ BUILD   ?= demo
 CHAOS := target/release/regent-chaos
 MAIN := demo up down build dist image check test test-all scenarios scenario bench help-all
 # Every integration test that needs no database server.
-QUICK_TESTS := $(filter-out live mysql mariadb postgres,$(sort $(basename $(notdir \
+QUICK_TESTS := $(filter-out engine live,$(sort $(basename $(notdir \
 	$(patsubst %/main.rs,%,$(wildcard $(foreach dir,* */*,$(dir)/tests/*.rs $(dir)/tests/*/main.rs)))))))
 SHELLCHECKED := benches/retention/run.sh benches/backup/run.sh $(wildcard packaging/*.sh) benches/sampler.sh charts/tests/cluster/console.sh agent/console/build.sh .ci/cache .ci/changed .ci/run .ci/seed $(addprefix chaos/,console/prepare.sh data/run.sh rootfs/installed.sh manual/fresh.sh manual/machines.sh manual/run.sh pods/keycloak.sh pods/run.sh proxy/run.sh transient/run.sh harness.sh scenario.sh test.sh test-all.sh verdict.sh kube/debug-image.sh kube/test-nodes.sh)
 SHELL := /bin/bash
@@ -195,13 +195,13 @@ check: prepare console ## check format, lints, crate layers, and compatibility w
 	$(call step,dependencies,chaos/deny.sh)
 
 test-engines: prepare rootfs ## run the engine tests on real servers of ENGINES
-	$(call step,engine tests,$(THREADS) chaos/test.sh $(ENGINES:%=--test %))
+	$(call step,engine tests,$(THREADS) chaos/test.sh --test engine -- $(ENGINES:%=%::))
 
 test-versions: prepare ## run the engine tests on every available version of ENGINES (about 10 min per version)
-	$(call step,engines in all versions,chaos/rootfs/versions.sh --list | while read -r engine version; do case ' $(ENGINES) ' in (*" $$engine "*) echo "$$engine $$version"; REGENT_VERSIONS=$$engine=$$version cargo test --workspace --locked --test $$engine </dev/null;; esac; done)
+	$(call step,engines in all versions,chaos/rootfs/versions.sh --list | while read -r engine version; do case ' $(ENGINES) ' in (*" $$engine "*) echo "$$engine $$version"; REGENT_VERSIONS=$$engine=$$version cargo test --workspace --locked --test engine -- $$engine:: </dev/null;; esac; done)
 
 patience: prepare ## create and clone databases on very slow volumes, to test timeouts (10 min)
-	$(call step,slow volumes,cargo test --workspace --locked --test mysql --test postgres -- --ignored)
+	$(call step,slow volumes,cargo test --workspace --locked --test engine -- --ignored)
 
 model: ## check the protocol models more deeply than the tests do (minutes; several GB of memory)
 	$(call step,data,cargo run --release --quiet --locked -p regent-model -- --part data --progress $(ARGS))

@@ -206,6 +206,7 @@ rows:
     seconds: 90
     run: chaos/test.sh --test live connection_flood:: -- --nocapture
   - name: key-rotation
+    needs: [root]
     seconds: 120
     run: chaos/test.sh --test live credentials::every_key -- --nocapture
   - name: peers/removed

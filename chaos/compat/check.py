@@ -45,10 +45,9 @@ def outside_names(name: str, attributes: str) -> set[str]:
     if not name or re.search(r"\b(flatten|skip)\b", attributes):
         return set()
     renamed = re.findall(r'\b(?:long|rename|name) = "([^"]+)"', attributes)
-    if name[0].isupper():
-        # `rename_all` gave the released variant this spelling.
-        renamed += [each.title().replace("_", "") for each in renamed]
-    return {*(renamed or [name]), *re.findall(r'alias = "([^"]+)"', attributes)}
+    spellings = {*(renamed or [name]), *re.findall(r'alias = "([^"]+)"', attributes)}
+    # A variant that had its spelling from `rename_all` or from clap may now state it.
+    return spellings | {re.sub("[_-]", "", each.title()) for each in spellings if name[0].isupper() and each.islower()}
 
 
 def names(checkout: Path) -> set[str]:

@@ -17,6 +17,7 @@ OTHERS = ["/primary", "/replica", "/health", "/liveness", "/readiness", "/journa
 RULES = "host all all all md5\n"
 # Only these fields may differ for an anonymous caller. Standby clusters and archivers act on the others.
 MESSAGES = {"status", "why", "why_not", "warnings", "message", "error", "trouble", "doing", "store", "waits", "table"}
+MESSAGES |= {"problem", "activity", "repository", "wait_reason"}
 
 
 @pytest.fixture(scope="module")
